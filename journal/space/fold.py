@@ -44,7 +44,7 @@ from journal.space.attempt import Attempt
 from journal.space.conditions import ChangedKeys, Conditions
 from journal.space.leases import Lease, LeaseTable
 from journal.space.recent import RecentKeys
-from journal.space.record import PAYLOAD, VERSION
+from journal.space.record import CREATED, PAYLOAD, VERSION
 from journal.space.scan import read_page
 from journal.space.sessions import Session, Sessions
 from journal.space.slots import CHAIN_START, Slots, chain_link, chain_link_in_steps, packed
@@ -562,6 +562,22 @@ class Space:
         self.versions.trim()
         record = self.versions.at(key, self.versions.current(key), revision)
         return public_record(record) if record[VERSION] else None
+
+    def exists(self, key: bytes, at: int) -> bool:
+        """Return whether ``key`` existed at revision ``at``. Reads no log entry. Raises like ``get``."""
+        revision = self._readable(at)
+        self.versions.trim()
+        record = self.versions.current(key)
+        if record[VERSION] and record[CREATED] <= revision:
+            return True
+        return bool(self.versions.head_at(key, record, revision)[VERSION])
+
+    def keys_changed_after(self, after: int, start: bytes, end: bytes) -> Iterator[list[bytes]] | None:
+        """Return batches of keys that include all of the range's that changed after revision ``after``; None
+        if that is too long ago."""
+        if after < max(self._recent.floor, self.compacted):
+            return None
+        return self._recent.candidates(after, start, end)
 
     def scan(
         self, start: bytes, end: bytes, at: int | None, limit_keys: int, limit_bytes: int

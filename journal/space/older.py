@@ -47,8 +47,13 @@ from journal.util.lazy import dataclass
 PlaceOf = Callable[[Revision], tuple[Slot, Revision]]
 """Maps a revision within the retained log to (its slot, that slot's last revision)."""
 
-CACHE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Size limit of the cache in ``OlderVersions``. The newest item is kept regardless of its size."""
+CACHE_BYTES_MAX: Final = 160 * 1024 * 1024
+"""Size limit of the cache in ``OlderVersions``. The newest item is kept regardless of its size.
+
+A scan of the past needs values from ``log_reach_bytes`` of log, in key order. If those entries did not fit,
+each key would decode a whole entry again."""
+CACHED_VERSION_BYTES: Final = 224
+"""Python's overhead for each version in that cache."""
 BATCH_BYTES_MAX: Final = 4 * 1024 * 1024
 """Bytes of superseded versions that ``history`` rebuilds at once, so that a log entry is decoded seldom."""
 
@@ -99,8 +104,9 @@ def first_page(reader: Reader, after: int) -> Page | None:
 class OlderVersions:
     """Reads superseded versions: their metadata from ``Page`` records, their values from the log. Cached."""
 
-    def __init__(self, reader: Reader, place_of: PlaceOf) -> None:
+    def __init__(self, reader: Reader, place_of: PlaceOf, cache_bytes_max: int = CACHE_BYTES_MAX) -> None:
         self._reader = reader
+        self._cache_bytes_max = cache_bytes_max
         self._place_of = place_of
         self._cache: OrderedDict[bytes, tuple[int, dict[tuple[bytes, int], bytes]]] = OrderedDict()
         self._cache_bytes = 0
@@ -152,9 +158,10 @@ class OlderVersions:
         return cached[1]
 
     def _add_to_cache(self, stored_key: bytes, size: int, decoded: dict[tuple[bytes, int], bytes]) -> None:
+        size += CACHED_VERSION_BYTES * len(decoded)
         self._cache[stored_key] = size, decoded
         self._cache_bytes += size
-        while self._cache_bytes > CACHE_BYTES_MAX and len(self._cache) > 1:
+        while self._cache_bytes > self._cache_bytes_max and len(self._cache) > 1:
             _key, (dropped, _decoded) = self._cache.popitem(last=False)
             self._cache_bytes -= dropped
 
@@ -167,7 +174,7 @@ def history(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[bytes,
 
 def _from_pages(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[bytes, bytes]]:
     first = max(compacted + 1, int(number_of(start[:9])) if len(start) >= 9 else 0)
-    older = OlderVersions(view, read_slot_index(view).place_of)
+    older = OlderVersions(view, read_slot_index(view).place_of, 4 * BATCH_BYTES_MAX)
     pages: list[Page] = []
     size = 0
     for key, raw in view.iterate(number_key(ENDED, first), family_end(ENDED)):

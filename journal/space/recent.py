@@ -17,9 +17,11 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import takewhile
 
 from journal.limits import FOLD_RECENT_BYTES_MAX
+from journal.space.range_set import between
 from journal.space.work import OPERATION, Steps
 from journal.types import Slot
 
@@ -47,6 +49,10 @@ class _Run:
         if not self.is_sorted:
             self.keys = sorted(self.keys)
             self.is_sorted = True
+
+    def between(self, start: bytes, end: bytes) -> list[bytes]:
+        self.sort()
+        return between(self.keys, start, end)
 
 
 class RecentKeys:
@@ -116,6 +122,13 @@ class RecentKeys:
                 if examined % LOOKUPS_PER_STEP == 0:
                     yield LOOKUPS_PER_STEP // OPERATION
         return lowest
+
+    def candidates(self, at: int, start: bytes, end: bytes) -> Iterator[list[bytes]]:
+        """Return the range's keys that were modified after ``at``, which the index must cover, in batches.
+        They may repeat and include older ones. Slots that are added during the iteration are left out."""
+        assert at >= self.floor, (at, self.floor)
+        runs = list(takewhile(lambda run: run.last > at, reversed(self._runs)))
+        return (run.between(start, end) for run in runs)
 
     def _merge(self) -> None:
         """Merge the sorted key lists until each is at least twice as long as the next newer one."""

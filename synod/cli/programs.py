@@ -115,6 +115,13 @@ from synod.cli.providers import providers_option
     default=512,
     help="Raise an alarm when less than this is left on the disk.",
 )
+@option(
+    "--etcd-response-mib",
+    "etcd_response_bytes_max",
+    type=InBytes(1),
+    default=64,
+    help="Largest response of the etcd API. Raise it for a program that lists more without a limit.",
+)
 @option("--create", is_flag=True, help="Create the data directory of a new cluster's node. First start only.")
 @option(
     "--join",
@@ -162,6 +169,7 @@ def node(moved: bool, join_token: str | None, **given: Any) -> int:
     from cluster.workload import ClusterWorkload
     from journal.limits import Limits
     from journal.program.node import NodeOptions, run
+    from journal.rpc.server.edge import EdgeLimits
 
     identity = own_identity(given["identity"], "node", folder, join_token)
     if join_token:
@@ -176,6 +184,7 @@ def node(moved: bool, join_token: str | None, **given: Any) -> int:
         election_timeout_s=given.pop("election_timeout_ms") / 1000,
         heartbeat_interval_s=given.pop("heartbeat_interval_ms") / 1000,
         limits=Limits(**{name: given.pop(name) for name in ("disk_reserve_bytes", "log_slots_retained")}),
+        edge_limits=EdgeLimits.for_etcd_responses(given.pop("etcd_response_bytes_max")),
     )
     return run(NodeOptions(dir=folder, workload=ClusterWorkload(), policy=Roles(), **given))
 

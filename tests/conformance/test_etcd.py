@@ -21,6 +21,7 @@ import psutil
 import pytest
 
 from journal import sync
+from journal.rpc.server.edge import EdgeLimits
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.conformance.clients import program
@@ -135,8 +136,8 @@ def test_etcdctl_check_perf_goes_on_through_a_kill(stage):
         assert "PASS: Throughput" in check.stdout.read()
 
 
-@pytest.mark.client("kubernetes-server")
-def test_kube_apiserver_keeps_its_objects_and_watches(stage):
+def kubernetes(stage):
+    """Return the commands of a kube-apiserver on the stage's cluster, and of its kubectl."""
     [port], token = free_ports(1), secrets.token_hex(16)
     stage.run("openssl", "genrsa", "-out", "sa.key", "2048")
     (stage.folder / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
@@ -159,6 +160,28 @@ def test_kube_apiserver_keeps_its_objects_and_watches(stage):
     ]
     kubectl = [program("kubectl", "kubernetes-server"), "-s", f"https://127.0.0.1:{port}", "--token", token]
     kubectl += ["--certificate-authority", "certs/apiserver.crt"]
+    return server, kubectl
+
+
+@pytest.mark.client("kubernetes-server")
+def test_kube_apiserver_restarts_with_more_secrets_than_fit_in_a_response(stage):
+    """It fills its cache in pages of 10,000 objects, whatever their size."""
+    server, kubectl = kubernetes(stage)
+    count = EdgeLimits().etcd_response_bytes_max // 10**6 + 3
+    secret = {"apiVersion": "v1", "kind": "Secret", "stringData": {"v": "x" * 10**6}}
+    with stage.running(*server):
+        until(lambda: stage.run(*kubectl, "get", "namespace", "default"), ignoring=FAILED)
+        items = [{**secret, "metadata": {"name": f"s{number}"}} for number in range(count)]
+        listed = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
+        stage.run(*kubectl, "create", "--validate=false", "-f", "-", input=listed)
+    with stage.running(*server):
+        until(lambda: stage.run(*kubectl, "get", "--raw", "/readyz"), ignoring=FAILED)
+        assert len(stage.run(*kubectl, "get", "secrets", "--no-headers").splitlines()) == count
+
+
+@pytest.mark.client("kubernetes-server")
+def test_kube_apiserver_keeps_its_objects_and_watches(stage):
+    server, kubectl = kubernetes(stage)
 
     def names():
         return stage.run(*kubectl, "get", "configmaps", "--chunk-size=2", "-o", "name").split()

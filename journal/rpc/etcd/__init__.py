@@ -7,6 +7,7 @@ The translation, without I/O:
 * ``keys``: the location of etcd's keys, leases and compaction revision in the journal.
 * ``errors``: etcd's error messages. ``checks``: request validation that needs no state.
 * ``view``: the keys at one revision. ``plan``: a transaction as one offer. ``results``: its responses.
+* ``draft``: the keys within a transaction. ``ranges``: a Range's response. ``counts``: its ``count``.
 * ``events``: commits as a watch's responses.
 
 The I/O layer:

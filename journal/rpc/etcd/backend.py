@@ -9,8 +9,6 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, TypeVar
 
-from google.protobuf.message import Message
-
 from journal.errors import JournalError, OfferInvalid, Overloaded, Unavailable
 from journal.intake.admission import RETRY_AFTER_MS, Reply
 from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASES_MAX
@@ -20,6 +18,7 @@ from journal.rpc.etcd import keys
 from journal.rpc.etcd.errors import Error, over_limit, translated
 from journal.rpc.etcd.offers import Offers
 from journal.rpc.etcd.plan import LABEL
+from journal.rpc.etcd.ranges import Budget
 from journal.rpc.etcd.view import STEP_KEYS, View
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb import journal_pb2
@@ -109,9 +108,9 @@ class Backend:
         offer = Offer((), reads=(keys.COMPACTED,), label=LABEL)
         self.node.submit(pack_nameless([offer], 0), reply, None, forward=True)
 
-    async def run(self, steps: Steps[T], response: Message | None = None, *, is_scan: bool = False) -> T:
+    async def run(self, steps: Steps[T], budget: Budget | None = None, *, is_scan: bool = False) -> T:
         """Run the generator ``steps`` to its end, yielding to the event loop between steps; return its value.
-        After a multi-step run, also wait for send buffer space for ``response``, which ``steps`` fills in."""
+        After a multi-step run, also wait for send buffer space for what ``steps`` spent of ``budget``."""
         results: list[T] = []
         if is_scan:  # later steps are limited by ``LONG_READS_MAX``
             await self.edge.read_in_share(0, partial(_run_steps, steps, results))
@@ -125,7 +124,7 @@ class Backend:
                             await asyncio.sleep(0)
                             self.node.check_readable()
                             _run_steps(steps, results)
-                        await self.await_buffer_space(response.ByteSize() if response else 0)
+                        await self.await_buffer_space(budget.used if budget else 0)
             except TimeoutError:
                 raise Unavailable(f"the read took over {LONG_READ_S:g} s") from None
         return results[0]

@@ -41,7 +41,8 @@ FIRST_RESPONSE_S: Final = 20.0
 INLINE_BYTES_MAX: Final = 16 * 1024
 """Messages above this size are converted to or from JSON in a thread, so as not to stall the node."""
 UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Limit on the total protobuf size of large responses not yet sent. Their JSON is several times larger."""
+"""Limit on the total protobuf size of large responses not yet sent. Their JSON is several times larger.
+A response above this is sent only while there is no other."""
 
 _PATH: Final = re.compile(r"/v3(?:beta|alpha)?/(.*)")
 _NAMES: Final = {
@@ -129,13 +130,14 @@ class Etcd(Api):
             raise invalid(f"expected one JSON object, got {len(requests)}")
         message = requests[0] if requests else method.request()
         response = await bridge.host().run(self.call, name, needs_leader, message, request.caller)
-        if response.ByteSize() <= INLINE_BYTES_MAX:
-            return Reply(await _json(response, "%s"), content_type="application/json")
+        size = response.ByteSize()  # which encodes it, so only once
+        if size <= INLINE_BYTES_MAX:
+            return Reply(await _json(response, size, "%s"), content_type="application/json")
         body = _CountedBody(self._unsent)
         try:
             # A client expects that its write may have happened only after a timeout error.
-            body.hold(response, Error.TOO_MANY_REQUESTS if name == "KV/Range" else Error.TIMED_OUT)
-            return Reply(await _json(response, "%s"), content_type="application/json", stream=body)
+            body.hold(size, Error.TOO_MANY_REQUESTS if name == "KV/Range" else Error.TIMED_OUT)
+            return Reply(await _json(response, size, "%s"), content_type="application/json", stream=body)
         except BaseException:
             body.release()
             raise
@@ -147,9 +149,9 @@ class _CountedBody:
     def __init__(self, unsent: dict[_CountedBody, int]) -> None:
         self._unsent = unsent
 
-    def hold(self, response: Message, otherwise: Error) -> None:
-        if (size := response.ByteSize()) > INLINE_BYTES_MAX:
-            if sum(self._unsent.values()) + size > UNSENT_BYTES_MAX:
+    def hold(self, size: int, otherwise: Error) -> None:
+        if size > INLINE_BYTES_MAX:
+            if self._unsent and sum(self._unsent.values()) + size > UNSENT_BYTES_MAX:
                 raise otherwise.failure()
             self._unsent[self] = size
 
@@ -217,8 +219,8 @@ class _Stream(_CountedBody):
             raise response
         if response is None:
             return b""
-        self.hold(response, Error.TOO_MANY_REQUESTS)
-        return await _json(response, '{"result":%s}\n')
+        self.hold(size := response.ByteSize(), Error.TOO_MANY_REQUESTS)
+        return await _json(response, size, '{"result":%s}\n')
 
     async def __anext__(self) -> bytes:
         if self._has_ended:
@@ -268,12 +270,12 @@ def _check_enums(fields: dict[str, Any], message: Any) -> None:
                 raise ValueError(f"{field.name} is {value[:40]!r}, not one of {', '.join(names)}")
 
 
-async def _json(message: Message, form: str) -> bytes:
+async def _json(message: Message, size: int, form: str) -> bytes:
     def convert() -> bytes:
         fields = json_format.MessageToDict(message, preserving_proto_field_name=True)
         return (form % json.dumps(fields, separators=(",", ":"))).encode()
 
-    return await _converted(message.ByteSize(), convert)
+    return await _converted(size, convert)
 
 
 async def _converted(size: int, convert: Callable[[], T]) -> T:

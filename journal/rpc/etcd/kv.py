@@ -11,10 +11,12 @@ from journal.rpc.call import CallFailed
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.checks import Operation, check, operations
+from journal.rpc.etcd.counts import Counts
 from journal.rpc.etcd.errors import Error, over_limit
 from journal.rpc.etcd.plan import LABEL, Action, Plan
+from journal.rpc.etcd.ranges import Budget
 from journal.rpc.etcd.results import Results
-from journal.rpc.etcd.view import RESPONSE_BYTES_MAX, View, fill
+from journal.rpc.etcd.view import View, fill
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.policy import Caller
 
@@ -32,6 +34,8 @@ PLAIN_TRIES = 2
 class Kv:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
+        self._counts = Counts()
+        self._bytes_max = backend.edge.limits.etcd_response_bytes_max
 
     async def serve(self, request: Operation, caller: Caller) -> Any:
         """Serve Range, Put, DeleteRange or Txn."""
@@ -95,13 +99,15 @@ class Kv:
             self._backend.edge.refused(error)
             raise Error.TIMED_OUT.failure() from None
         except CallFailed:
-            why = f"committed at revision {revision}, but the response is over {RESPONSE_BYTES_MAX} bytes"
+            why = f"committed at revision {revision}, but the response is over {self._bytes_max} bytes"
             raise over_limit(why) from None
 
     async def _response(self, request: Operation, action: Action, before: View, revision: int) -> Any:
         response: Any = _RESPONSES[type(request)]()
         is_scan = any(read.range_end for read in _reads(request) or ())
-        await self._backend.run(Results(before).write(action, response), response, is_scan=is_scan)
+        budget = Budget(self._bytes_max)
+        steps = Results(before, self._counts, budget).write(action, response)
+        await self._backend.run(steps, budget, is_scan=is_scan)
         self._backend.sign(response.header, revision)
         return response
 

@@ -6,7 +6,7 @@ steps. So every read names its revision, and raises ``RevisionCompacted`` if tha
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from journal.rpc.etcd import keys
@@ -18,6 +18,7 @@ PAGE_BYTES: Final = 512 * 1024
 STEP_KEYS: Final = 500
 """Keys that a long operation reads before it lets the node's event loop run other work."""
 RESPONSE_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Limit on a response of a watch. That of other calls is ``EdgeLimits.etcd_response_bytes_max``."""
 KEY_VALUE_BYTES: Final = 48
 """Upper bound on the size of a ``KeyValue`` beyond its key and value."""
 
@@ -39,17 +40,24 @@ class View(NamedTuple):
     def get(self, key: bytes) -> Record | None:
         return self.space.get(key, self.revision)
 
-    def parts(self, span: keys.Span) -> Iterator[Part]:
+    def parts(self, span: keys.Span, *, keys_only: bool = False, keys_wanted: int = 0) -> Iterator[Part]:
+        """Yield the rows of ``span``, with empty values if ``keys_only``. A part ends after ``keys_wanted``
+        rows in all, so that a caller who stops there has read no more."""
         start, end = span
         if keys.is_single(span):
             record = self.get(start)
-            yield Part([(start, record)] if record else [], span, work_of(record))
+            rows = [(start, record._replace(value=b"") if keys_only else record)] if record else []
+            yield Part(rows, span, work_of(record))
             return
         while start < end:
-            page, following = self.space.page(start, end, self.revision, PAGE_KEYS, PAGE_BYTES)
-            work = STEP_KEYS if following else 4 + len(page) + page.size() // 1024
+            limit = keys_wanted if 0 < keys_wanted < PAGE_KEYS else PAGE_KEYS
+            page, following = self.space.page(
+                start, end, self.revision, limit, PAGE_BYTES, keys_only=keys_only
+            )
+            # A page that ends early has passed many bytes or many deleted keys.
+            work = STEP_KEYS if following and len(page) < limit else 4 + len(page) + page.size() // 1024
             yield Part(page, (start, following or end), work)
-            start = following or end
+            start, keys_wanted = following or end, keys_wanted - len(page)
 
     def compacted(self) -> int:
         """Return the oldest revision that this API reads; -1 before any compaction, as in etcd."""
@@ -81,3 +89,16 @@ def fill(message: Any, key: bytes, record: Record) -> None:
     """Fill etcd's ``KeyValue`` message from a journal key and its record."""
     message.key = keys.outside(key)
     message.create_revision, message.mod_revision, message.version, message.lease, message.value = record
+
+
+def add_all(messages: Any, rows: Iterable[Row]) -> None:
+    """Append a ``KeyValue`` for each row to a repeated field. Like ``fill``, without a call for each."""
+    add, skip = messages.add, len(keys.PREFIX)
+    for key, (create, mod, version, lease, value) in rows:
+        message = add()  # assignments cost a third less than keyword arguments
+        message.key, message.create_revision, message.mod_revision = key[skip:], create, mod
+        message.version = version
+        if lease:
+            message.lease = lease
+        if value:
+            message.value = value

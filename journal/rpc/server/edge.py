@@ -98,13 +98,23 @@ class EdgeLimits:
     """Open calls on all connections, including abandoned calls that the node still works on."""
     direct_request_bytes_max: int = 64 * 1024 * 1024
     """Partly received requests on all connections."""
-    direct_unread_bytes_max: int = 64 * 1024 * 1024
+    direct_unread_bytes_max: int = 128 * 1024 * 1024
     """Unread replies on all connections; past it the slowest reader is disconnected."""
     direct_stream_bytes_max: int = 64 * 1024 * 1024
     """Buffered stream messages: tails and scans to clients, and submissions to the node. Past it, the client
     that holds the most loses its largest stream."""
+    etcd_response_bytes_max: int = 64 * 1024 * 1024
+    """One response of etcd's KV service; a Range with a limit ends its page at half of this. Keep
+    ``direct_unread_bytes_max`` at twice this or more, as ``--etcd-response-mib`` does."""
     progress_ms: int = 1_000
     """The default interval of an idle tail's progress messages."""
+
+    @classmethod
+    def for_etcd_responses(cls, bytes_max: int) -> EdgeLimits:
+        """Return the default limits, with room for responses of ``bytes_max``. One that is partly written
+        counts twice as unread."""
+        unread_bytes_max = max(cls().direct_unread_bytes_max, 2 * bytes_max)
+        return cls(etcd_response_bytes_max=bytes_max, direct_unread_bytes_max=unread_bytes_max)
 
     @property
     def connections_max(self) -> int:
@@ -113,10 +123,12 @@ class EdgeLimits:
         return min(named, default=CONNECTIONS_MAX)
 
     def validate(self) -> None:
-        """Raise ``ValueError`` if a limit is not positive."""
+        """Raise ``ValueError`` if a limit is not positive, or cannot be met."""
         for field in fields(self):
             if getattr(self, field.name) <= 0:
                 raise ValueError(f"{field.name} must be positive, not {getattr(self, field.name)}")
+        if self.etcd_response_bytes_max >= 2**31:
+            raise ValueError("an etcd response must be under 2 GiB, the limit of a protobuf message")
 
 
 _CONSISTENCIES = {

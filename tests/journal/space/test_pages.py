@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from struct import pack
+from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -12,6 +13,7 @@ from hypothesis import strategies as st
 from journal.errors import ProtocolViolation, RecordDamaged
 from journal.offers import Delete, Offer, Put
 from journal.pages import Page
+from journal.space import older
 from journal.space.record import ABSENT, succeed
 from journal.space.scan import read_page
 from journal.space.versions import SlotChanges, Versions
@@ -19,7 +21,7 @@ from journal.space.work import run_to_completion
 from journal.storage.memory import MemoryStorage
 from journal.types import Revision, Slot
 from journal.versions import Record
-from tests.journal.space.world import World
+from tests.journal.space.world import LIMITS, World
 from tests.support.examples import examples
 
 KEYS = [b"a", b"b", b"ba", b"c", b"d", b"e"]
@@ -272,6 +274,19 @@ def test_keys_only_scan_of_the_past_reads_no_value_from_the_log(monkeypatch: pyt
     assert world.space.page(b"", b"", 1, 10, 1000, keys_only=True) == ([(b"k", (1, 1, 1, 0, b""))], None)
     with pytest.raises(TypeError):
         world.space.page(b"", b"", 1, 10, 1000)
+
+
+def test_scan_of_the_past_decodes_each_log_entry_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The old values are 20 MB of log, which the scan visits in turns."""
+    world = World(log_reach_bytes=LIMITS.log_reach_bytes)
+    for value in (bytes(250_000), b""):
+        then = world.space.revision
+        for entry in range(20):
+            world.offer(Offer(tuple(Put(b"%d/%02d" % (turn, entry), value) for turn in range(4))))
+    world.flush()
+    monkeypatch.setattr(older, "read_value", read_value := Mock(wraps=older.read_value))
+    assert len(world.space.page(b"", b"", then, 100, 1 << 30)[0]) == 80
+    assert read_value.call_count == 20
 
 
 def test_scan_detects_every_bit_flip_and_truncation() -> None:

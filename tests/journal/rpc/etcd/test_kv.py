@@ -15,7 +15,7 @@ from journal.errors import SpaceFull
 from journal.limits import Limits
 from journal.offers import PUT, Delete, LeaseGrant, LeaseRevoke, Offer, Put, pack_nameless
 from journal.rpc import bridge, methods
-from journal.rpc.etcd import api, backend, keys, offers, results, view
+from journal.rpc.etcd import api, backend, keys, offers, view
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.pb import admin_pb2
 from journal.rpc.pb import etcd_pb2 as pb
@@ -272,14 +272,37 @@ def test_delete_of_too_many_keys_is_refused_without_deleting_any(node, monkeypat
     assert [node.etcd(pb.DeleteRangeRequest(**half)).deleted for half in halves] == [500, 600]
 
 
-@on_a_node
-def test_a_response_that_is_too_large_says_whether_anything_was_written(node, monkeypatch):
-    monkeypatch.setattr(results, "RESPONSE_BYTES_MAX", 1_500)
+@on_a_node(edge=EdgeLimits.for_etcd_responses(1_500))
+def test_a_response_that_is_too_large_says_whether_anything_was_written(node):
     node.offer(Put(b"etcd/a", bytes(1_000)), Put(b"etcd/b", bytes(1_000)))
     assert "with a limit" in node.etcd.outcome(pb.RangeRequest(**EVERYTHING))[1]
     assert (len(node.etcd.items(limit=1)), len(node.etcd.items(keys_only=True))) == (1, 2)
     refusal = node.etcd.outcome(pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True))
     assert "committed at revision 2" in refusal[1]
+
+
+@on_a_node(edge=EdgeLimits.for_etcd_responses(5_000))
+def test_page_that_is_too_large_comes_back_shorter_with_the_full_count(node):
+    node.offer(*(Put(b"etcd/%d" % number, bytes(1_000)) for number in range(9)))
+    page = node.etcd(pb.RangeRequest(**EVERYTHING, limit=10_000))
+    assert ([kv.key for kv in page.kvs], page.more, page.count) == ([b"0", b"1"], True, 9)
+    assert len(node.etcd.items(b"5")) == 4, "a list without a limit may take the whole response"
+
+
+def test_the_largest_response_fits_among_the_unread_ones():
+    assert EdgeLimits.for_etcd_responses(EdgeLimits().etcd_response_bytes_max) == EdgeLimits()
+    assert EdgeLimits.for_etcd_responses(2**30).direct_unread_bytes_max == 2**31
+    with pytest.raises(ValueError, match="under 2 GiB"):
+        EdgeLimits.for_etcd_responses(2**31).validate()
+
+
+@on_a_node
+def test_pages_of_separate_calls_share_their_counts(node, monkeypatch):
+    node.offer(*(Put(b"etcd/%03d" % number, b"") for number in range(900)))
+    assert node.etcd(pb.RangeRequest(**EVERYTHING, limit=1)).count == 900
+    monkeypatch.setattr("journal.rpc.etcd.counts._count", lambda *_arguments: iter(()))
+    node.etcd.put(b"new")
+    assert node.etcd(pb.RangeRequest(key=b"100", range_end=b"\0", limit=1)).count == 801
 
 
 @on_a_node
