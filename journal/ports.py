@@ -60,7 +60,7 @@ class Driver(Protocol):
         ...
 
     def wake_in(self, delay_s: float) -> None:
-        """Schedule a loop iteration in about ``delay_s``. The node does not call this again before then."""
+        """Schedule a loop iteration in about ``delay_s``, unless one is scheduled to run by then."""
         ...
 
     def set_timer(self, delay_s: float, ring: Callable[[], None]) -> None:

@@ -10,6 +10,10 @@ offers should share slots, while a lone offer should not wait. There are three r
   requests are answered. A fast disk would start a slot for every one or two of them, leaving the node no time
   to read more requests, so slots would stay small. So if recent slots carried several requests, the next one
   waits briefly, or until that many are queued. A lone client never waits, however many offers it batches.
+
+Each Accept also tells the followers what has been chosen. So the *commit notice* after the last slot waits
+briefly if the next proposal is likely to make it needless, which saves every node a message and a loop
+iteration. That delays only readers at followers, and only while writes follow each other closely.
 """
 
 from __future__ import annotations
@@ -28,6 +32,8 @@ CONCURRENCY_MIN: Final = 1.5
 """With fewer requests per slot than this, the leader does not delay proposals to batch more."""
 CONCURRENCY_DECAY: Final = 0.9
 """Decay factor, per slot, of the estimated number of concurrent requests."""
+NOTICE_DELAY_S: Final = 0.003
+"""How long a commit notice waits for the next Accept, if one followed the last commit within this time."""
 
 
 class BatchingPolicy:
@@ -38,12 +44,20 @@ class BatchingPolicy:
         self._slots_max = slots_max
         self._full_bytes = full_bytes
         self._concurrency = 0.0
-        self._proposed_at = -inf
+        self._proposed_at = self._notice_due_at = -inf
+        self._delays_notice = self._is_notice_timed = False
 
     def proposed(self, calls: int, now: float) -> None:
         """Record that a slot was proposed with the offers of ``calls`` requests."""
         self._concurrency = max(float(calls), self._concurrency * CONCURRENCY_DECAY)
         self._proposed_at = now
+        self._delays_notice, self._is_notice_timed = now < self._notice_due_at, False
+
+    def notice_wait_s(self, now: float) -> float:
+        """Return how much longer a commit notice should wait. Call it as soon as one is owed."""
+        if not self._is_notice_timed:
+            self._is_notice_timed, self._notice_due_at = True, now + NOTICE_DELAY_S
+        return max(0.0, self._notice_due_at - now) if self._delays_notice else 0.0
 
     def wait_s(
         self, now: float, *, bytes: int, slots_in_flight: int, write_s: float | None, calls: int = 1

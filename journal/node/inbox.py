@@ -13,6 +13,7 @@ from journal.paxos.messages import (
     REPAIR_MESSAGES,
     SNAPSHOT_MESSAGES,
     Accept,
+    Accepted,
     Envelope,
     Forward,
     Forwarded,
@@ -30,11 +31,12 @@ IDLE_MESSAGES = frozenset({Heartbeat, HeartbeatReply, ReadIndex, ReadIndexReply}
 """Message types that do not count as work, so an idle node that receives them keeps its slow tick rate."""
 
 DEFERRED_REPLIES_MAX = 64
-"""How many heartbeat replies may queue without waking the event loop, if the Paxos core awaits none."""
+"""How many replies that the Paxos core does not await may queue without waking the event loop."""
 
 INBOX_MESSAGES_MAX = 20_000
 """Limit on queued messages. Further ones are dropped, which the protocol tolerates."""
 
+_CALLS = (Forward, Forwarded)
 VALUE_MESSAGES = (Accept, Learned)
 DISPATCHED_MESSAGES = (Heartbeat, HeartbeatReply, Forward, Forwarded, *SNAPSHOT_MESSAGES, *REPAIR_MESSAGES)
 
@@ -56,7 +58,7 @@ class Inbox:
         self.messages: list[Envelope] = []
         self.limits = parts.env.config.limits
         self._deferred_replies: list[tuple[float, Envelope]] = []
-        """Heartbeat replies that only show liveness, each with its arrival time."""
+        """Heartbeat replies and late votes, which only show a peer's progress, with their arrival times."""
         self._node = node
         self._clock = parts.env.clock
         self._counters = parts.env.counters
@@ -76,15 +78,18 @@ class Inbox:
 
     def deliver(self, envelope: Envelope) -> None:
         """Queue a received message, and wake the loop if it needs prompt handling."""
-        if (
-            type(envelope.message) is HeartbeatReply
-            and len(self._deferred_replies) < min(DEFERRED_REPLIES_MAX, self.limits.turn_answers_max)
-            and not self._core.awaits_answers
-        ):
+        message = envelope.message
+        if type(message) is Accepted:
+            may_wait = max(message.slots, default=0) <= self._core.chosen
+        else:
+            may_wait = type(message) is HeartbeatReply and not self._core.awaits_answers
+        if may_wait and len(self._deferred_replies) < min(DEFERRED_REPLIES_MAX, self.limits.turn_answers_max):
             self._deferred_replies.append((self._clock.now(), envelope))
         elif len(self.messages) < INBOX_MESSAGES_MAX:
             self.messages.append(envelope)
-            if type(envelope.message) in IDLE_MESSAGES or self._is_about_renewals(envelope.message):
+            if type(message) in IDLE_MESSAGES or (
+                type(message) in _CALLS and self._is_about_renewals(message)
+            ):
                 self._driver.wake()
             else:
                 self._node.wake()
@@ -98,7 +103,7 @@ class Inbox:
         return type(message) is Forwarded and self._forwarder.awaits_renewals(message.number)
 
     def _step_deferred_replies(self) -> int:
-        """Process the deferred heartbeat replies, each as of its arrival time; return their number."""
+        """Process the deferred replies, each as of its arrival time; return their number."""
         answers, self._deferred_replies = self._deferred_replies, []
         for arrived_at, envelope in answers:
             if not self._identities.disowned:
@@ -113,7 +118,9 @@ class Inbox:
 
     def step(self, now: float) -> None:
         """Process queued messages in order, up to one loop iteration's budget; the rest stay queued."""
-        messages_max = self.limits.turn_answers_max - self._step_deferred_replies()
+        messages_max = self.limits.turn_answers_max
+        if self._deferred_replies:
+            messages_max -= self._step_deferred_replies()
         inbox = self.messages
         if not inbox:
             return
@@ -127,7 +134,7 @@ class Inbox:
         for index, envelope in enumerate(inbox):
             message = envelope.message
             try:
-                if isinstance(message, VALUE_MESSAGES):
+                if type(message) in VALUE_MESSAGES:
                     if self._is_write_queue_full(taken):
                         continue
                     if isinstance(message, Learned) and not checked.prepare(message.entries, work_max):
@@ -135,7 +142,7 @@ class Inbox:
                         return
                     taken += message_bytes(message)
                     step(envelope, now)
-                elif isinstance(message, DISPATCHED_MESSAGES):
+                elif type(message) in DISPATCHED_MESSAGES:
                     self._dispatch(envelope, now)
                     if self._identities.disowned:
                         return
@@ -152,6 +159,8 @@ class Inbox:
         message = envelope.message
         if isinstance(message, Forward):
             self._receiver.step(envelope.sender, message, self._serve)
+        elif isinstance(message, Accepted):
+            self._core.step(envelope, now)
         elif isinstance(message, Forwarded):
             self._forwarder.step(message, now)
         elif isinstance(message, SNAPSHOT_MESSAGES):

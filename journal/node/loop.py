@@ -31,7 +31,7 @@ from journal.node.parts import Parts
 from journal.node.requests.commands import CommandReply
 from journal.node.requests.forwarding import Serve
 from journal.paxos.config import Role
-from journal.paxos.effects import SendEntries
+from journal.paxos.effects import NO_EFFECTS, Effects, SendEntries
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Envelope, Learned, Message, Reached, Trimmed
 from journal.ports import Transport
@@ -46,6 +46,8 @@ TICK_SLACK_S = 0.001
 """Added to the timer, so that a tick fires slightly after its deadline by any clock, never before it."""
 LATE_TURNS_MAX = 4
 """A due tick waits up to this many loop iterations for queued messages: a heartbeat may avert an election."""
+DEFERRED_SLOTS_MAX, DEFERRED_BYTES_MAX = 32, 64 * 1024
+"""Limits on the chosen entries whose fold a follower puts off (``NodeLoop._may_defer_fold``)."""
 
 
 class NodeLoop:
@@ -110,6 +112,9 @@ class NodeLoop:
         """Loop iterations by which the due tick has been delayed."""
         self._tick_late_at = inf
         """Time after which any loop iteration runs the tick itself, because the timer lags under load."""
+        self._defers_fold_until = -inf
+        self.is_fold_deferred = False
+        """True while chosen entries wait only because nothing here needs them. ``read_barrier`` ends that."""
         self._stopping = False
         self._stop_deadline: float | None = None
         self._stopped = stopped
@@ -150,16 +155,19 @@ class NodeLoop:
         """
         now = self._clock.now()
         self._receive(now)
-        self._run_timers(now)
-        self._admit_requests(now)
-        self._propose(now)
+        if self._tick_due or now >= self._tick_late_at:
+            self._run_timers(now)
+        if self._reads.waiting or self._arrivals.work_done or now >= self._renewals.due_at:
+            self._admit_requests(now)
+        leads = self._core.leader == self.config.node
+        if leads and (self._admission.waiting or self._commands or self._membership_lags()):
+            self._propose(now)
         self.drain(now)
         self._apply(now)
-        self._respond()
-        if self._admission.waiting or self._commands:
-            # Folding may have freed a slot or unparked an offer.
-            self._propose(now)
-            self.drain(now)
+        if self._reads.waiting or self._admission.failed:
+            self._respond()
+        if leads:
+            self._continue_leading(now)
         if self._forwarder or self._receiver.outbox:
             self._forward(now)
         if self._stopping:
@@ -172,8 +180,8 @@ class NodeLoop:
 
     def _receive(self, now: float) -> None:
         """Give the Paxos core the storage's progress, the peers' messages, and then their disconnections."""
-        self._record_identities()
-        self._positions.advance()
+        if self._identities.has_writes:
+            self._record_identities()
         is_backlogged = self._folding.bytes >= self.config.limits.learned_bytes_max and (
             bool(self._folding) or not self._writer.is_holding_back  # a full disk must learn the compaction
         )
@@ -185,12 +193,11 @@ class NodeLoop:
             self._hung_up.clear()
 
     def _run_timers(self, now: float) -> None:
-        if self._tick_due or now >= self._tick_late_at:
-            if self._inbox and self._late_turns < LATE_TURNS_MAX:
-                self._late_turns += 1
-            else:
-                self._tick_due, self._late_turns = False, 0
-                self._tick(now)
+        if self._inbox and self._late_turns < LATE_TURNS_MAX:
+            self._late_turns += 1
+        else:
+            self._tick_due, self._late_turns = False, 0
+            self._tick(now)
 
     def _admit_requests(self, now: float) -> None:
         """Send batched lease renewals, start a read-index round, and validate queued offers, as due."""
@@ -206,9 +213,36 @@ class NodeLoop:
 
     def _apply(self, now: float) -> None:
         """Fold the chosen entries, which delivers their verdicts, or go on installing a snapshot."""
-        self._fold(now)
-        if self._catch_up.work(now) or (self._folding and not self._catch_up.is_installing):
-            self.wake()
+        self.is_fold_deferred = False
+        if self._folding:
+            if now < self._defers_fold_until and self._may_defer_fold():
+                self.is_fold_deferred = True
+            else:
+                self._fold(now)
+        self._follow_fold(now)
+
+    def _may_defer_fold(self) -> bool:
+        """Return whether this node is a follower at which nothing waits for the fold. It then folds a stream
+        of small entries once a tick: together they cost a third as much, and do not delay its votes."""
+        return (
+            self._core.leader not in (None, self.config.node)
+            and len(self._folding) < DEFERRED_SLOTS_MAX
+            and self._folding.bytes < DEFERRED_BYTES_MAX
+            and not (self._reads.waiting or self._forwarder or self.tails.is_awaited or self._stopping)
+        )
+
+    def _continue_leading(self, now: float) -> None:
+        """Propose what the fold has made possible, or else tell the followers what was chosen."""
+        if self._admission.waiting or self._commands:
+            # Folding may have freed a slot or unparked an offer.
+            self._propose(now)
+            self.drain(now)
+        if self._core.owes_notice:
+            wait_s = self._batching.notice_wait_s(now)
+            if wait_s and not self._stopping:
+                self._driver.wake_in(wait_s)
+            else:
+                self._carry_out(self._core.drain())
 
     def _respond(self) -> None:
         """Release the reads whose read index is applied, and fail the offers that cannot be proposed."""
@@ -223,9 +257,11 @@ class NodeLoop:
         """Send the queued calls to the leader, and the queued responses to forwarding nodes, together."""
         forwarder, receiver = self._forwarder, self._receiver
         forwarder.work(now, self._serve)
+        if receiver.outbox:  # a follower holds a result back until it has folded the slot
+            self._core.notify(sorted({envelope.to for envelope in receiver.outbox}))
         envelopes, forwarder.outbox, receiver.outbox = forwarder.outbox + receiver.outbox, [], []
         if envelopes:
-            self.send(envelopes)
+            self.drain(now, envelopes)
 
     def _continue_stop(self, now: float) -> None:
         if self._stop_deadline is None:
@@ -250,6 +286,8 @@ class NodeLoop:
 
     def _tick(self, now: float) -> None:
         self._ticked_at = now
+        self._defers_fold_until = -inf
+        self._positions.advance()
         self.tails.label_work = 0
         if not self._identities.disowned:
             self._core.note_disk(self._writer.disk_times)
@@ -351,34 +389,54 @@ class NodeLoop:
         first, _membership = self._core.newest_membership
         return first > 1 and self._core.chosen + self._core.slots_in_flight + 1 < first
 
-    def drain(self, now: float) -> None:
-        """Carry out the Paxos core's pending writes and sends, under the contract in ``paxos.effects``."""
-        effects = self._core.drain()
-        if effects:
-            if effects.send_now:
-                self.send(effects.send_now)
-            if effects.must_persist:
-                # Sync before send: queue the promise and accepted values, then the messages that need them.
-                # The writer passes those to ``is_durable`` only after the fsync.
-                self._writer.log(self._log.writes_for(effects))
-            if effects.send_durable or effects.send_entries:
-                self._writer.when_durable(effects.send_durable, effects.send_entries)
+    def drain(self, now: float, also_send: Sequence[Envelope] = ()) -> None:
+        """Carry out the Paxos core's pending writes and sends, under the contract in ``paxos.effects``.
+        The messages ``also_send`` follow the core's, in the same write to each peer."""
+        core = self._core
+        effects = core.drain(sends_notice=False)
+        if effects is not NO_EFFECTS or also_send:
+            self._carry_out(effects, also_send)
+        if core.leader != self._leader_known or (
+            self._was_leading[0] and core.ballot != self._was_leading[1]
+        ):
+            self._note_role(now)
+
+    def _carry_out(self, effects: Effects, also_send: Sequence[Envelope] = ()) -> None:
+        if effects.send_now or also_send:
+            self.send([*effects.send_now, *also_send])
+        if effects.must_persist:
+            # Sync before send: queue the promise and accepted values, then the messages that need them.
+            # The writer passes those to ``is_durable`` only after the fsync.
+            self._writer.log(self._log.writes_for(effects))
+        if effects.send_durable or effects.send_entries:
+            self._writer.when_durable(effects.send_durable, effects.send_entries)
+        if effects.chosen:
             self._folding.chosen(effects.chosen)
             self.counters.entries_committed += len(effects.chosen)
-            for number, slot in effects.reads:
-                self._reads.confirmed(number, slot)
-        self._note_role(now)
+        for number, slot in effects.reads:
+            self._reads.confirmed(number, slot)
 
     def _fold(self, now: float) -> None:
         if self._catch_up.is_installing:
             return
         if self._folding.fold(now):
             self._floor_keeper.advance_if_needed()
-        self._leases.take_over(now)
-        if self._core.newest_membership != self._membership:
-            self._follow_membership()
-        assert self._membership is not None
-        self._writer.make_durable(Slot(self._membership[0] - 1))
+        if self._folding:
+            self._defers_fold_until = -inf
+            self.wake()
+        else:
+            self._defers_fold_until = min(now + self.config.tick_interval_s, self._busy_until)
+
+    def _follow_fold(self, now: float) -> None:
+        """Act on the state that the fold has reached, or go on with the snapshot that will replace it."""
+        if not self._catch_up.is_installing:
+            self._leases.take_over(now)
+            if (newest := self._core.newest_membership) != self._membership:
+                self._follow_membership()
+            if self._writer.durable < newest[0] - 1:
+                self._writer.make_durable(Slot(newest[0] - 1))
+        if self._catch_up.work(now):
+            self.wake()
 
     def _send_entries(self, requests: list[SendEntries]) -> None:
         """Serve Learn requests from the log. Call it only after the log records queued before them are
@@ -453,6 +511,7 @@ class NodeLoop:
 
     def hear(self, sender: NodeId, told: Sequence[Reached], now: float) -> None:
         """Store the peers' fsync counts that ``sender`` reports; use this node's to detect a rollback."""
+        self._positions.advance()  # for the reply
         self.told_of_itself(sender, told)
         self._writer.space(self._positions.hear(told, self._core.endpoints), now)
 

@@ -101,6 +101,8 @@ class Node(NodeLoop):
         arrivals = Arrivals(config.limits, self._admit)
         super().__init__(parts, transport, arrivals, self._serve_call, self._has_stopped.set, links)
         self._report = Report(parts, links, certificate)
+        self._history: tuple[Witness | None, str] = None, ""
+        """Cache for ``history``, which every response to an offer carries."""
 
     # -- running --------------------------------------------------------------------
 
@@ -159,7 +161,9 @@ class Node(NodeLoop):
         is_known = self.space.revision and (witness.mark or len(witness.folders) > 1)
         if not (self.counters.leader_changes or is_known) or not self.incarnation or self.disowned:
             return ""
-        return str(witness)
+        if witness is not self._history[0]:
+            self._history = witness, str(witness)
+        return self._history[1]
 
     def check_history(self, witness: Witness) -> None:
         """Raise ``WrongCluster`` if a client's history id is of another, recreated or restored cluster."""
@@ -333,7 +337,7 @@ class Node(NodeLoop):
         ``linearizable``: the read reflects every offer acknowledged before this call. It uses a read index:
         after the call arrives, the leader confirms its ballot with a quorum and names a slot that covers all
         those offers (``journal.paxos.reads``). ``reply`` waits until this node has folded that slot.
-        ``at_least``: also wait for this revision. With neither option, ``reply`` is called at once.
+        ``at_least``: also wait for this revision. With neither option, it waits for no other node.
         ``may_skip``: see ``ReadBarriers.add``. Raises ``Overloaded``.
         """
         self.check_readable()
@@ -341,7 +345,7 @@ class Node(NodeLoop):
         at_least = at_least or Revision(0)
         if linearizable and self._identities.disowned:
             raise self._leader_state.leader_error()
-        if not linearizable and self.space.revision >= at_least:
+        if not linearizable and self.space.revision >= at_least and not self.is_fold_deferred:
             reply(self.space.revision)
             return
         now = self._clock.now()

@@ -12,6 +12,7 @@ thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf
 
 import trio
 
@@ -43,7 +44,7 @@ class TrioDriver:
         self._alarm: tuple[float, Callable[[], None]] | None = None
         self._waiting_to_ring = trio.CancelScope()
         self._due = trio.Event()
-        self._is_timed = False
+        self._wake_at = inf
         self._nursery: trio.Nursery | None = None
         self._taken = trio.Event()
         self._batch: tuple[Storage, Sequence[Write], bool, Callable[[], None]] | None = None
@@ -52,13 +53,14 @@ class TrioDriver:
         self._due.set()
 
     def wake_in(self, delay_s: float) -> None:
-        if self._nursery is not None and not self._is_timed:
-            self._is_timed = True
+        wake_at = self._clock.now() + delay_s
+        if self._nursery is not None and wake_at < self._wake_at:
+            self._wake_at = wake_at
             self._nursery.start_soon(self._wake_after, delay_s)
 
     async def _wake_after(self, delay_s: float) -> None:
         await trio.sleep(delay_s)
-        self._is_timed = False
+        self._wake_at = inf
         self.wake()
 
     def set_timer(self, delay_s: float, ring: Callable[[], None]) -> None:

@@ -4,7 +4,7 @@ The core has no clock, no I/O, and no randomness except the ``rng`` passed in. I
 executes the ``Effects`` that ``drain`` returns, and gives it all its inputs through these methods:
 
 * Events: ``step`` (a peer's message), ``tick`` (time), ``hung_up``, ``install`` (a snapshot).
-* Requests: ``propose``, ``read``, ``transfer``, ``excuse``, ``abstain``.
+* Requests: ``propose``, ``read``, ``transfer``, ``notify``, ``excuse``, ``abstain``.
 * Measurements: ``note_applied``, ``note_disk_state``, ``note_positions``, ``note_disk``,
   ``note_round_trips``.
 
@@ -203,6 +203,16 @@ class Paxos(ReleasedAttributes):
         return 0 if self._lead is None else self._lead.slots_in_flight
 
     @property
+    def owes_notice(self) -> bool:
+        """True if this leader would send a *commit notice*: a heartbeat that only announces chosen slots."""
+        return self._lead is not None and self._lead.owes_notice
+
+    @property
+    def has_full_disk(self) -> bool:
+        """True if this node's disk is full, or it leads and a peer has reported that."""
+        return self.disk_state.full or (self._lead is not None and self._lead.has_full_peer)
+
+    @property
     def waits_for(self) -> Slot | None:
         """The slot, if any, that this leader cannot propose until it finds an uncorrupted copy of it."""
         return None if self._lead is None else self._lead.waits_for
@@ -330,6 +340,11 @@ class Paxos(ReleasedAttributes):
             raise ValueError(f"node {self._node} is not the leader")
         self._lead.start_transfer(to, now)
 
+    def notify(self, nodes: Iterable[NodeId]) -> None:
+        """If leading, send ``nodes`` a commit notice now, unless all peers have been told what is chosen."""
+        if self._lead is not None:
+            self._lead.notify(nodes)
+
     def abstain(self, abstains: bool) -> None:
         """Set whether this node only votes and never campaigns, as while it awaits or installs a snapshot."""
         self._abstains = abstains
@@ -432,10 +447,11 @@ class Paxos(ReleasedAttributes):
             deadlines.append(self._learner.retry_at)
         return min(deadlines)
 
-    def drain(self) -> Effects:
-        """Return the effects since the last drain. Execute them in the order given in ``effects.py``."""
+    def drain(self, *, sends_notice: bool = True) -> Effects:
+        """Return the effects since the last drain. Execute them in the order given in ``effects.py``.
+        Without ``sends_notice``, news of chosen slots waits for the next Accept or heartbeat."""
         if self._lead is not None:
-            self._lead.flush()
+            self._lead.flush(sends_notice=sends_notice)
         else:
             self._reads.flush(self.leader, self._now)
         effects = self._outbox.take()

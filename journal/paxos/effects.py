@@ -23,7 +23,7 @@ In production, ``NodeLoop.drain`` and ``journal.node.disk.writer`` implement thi
 from __future__ import annotations
 
 from dataclasses import field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from journal.paxos.messages import AcceptedValue, Envelope
 from journal.types import Ballot, NodeId, Slot
@@ -67,10 +67,15 @@ class Effects:
 
     def __bool__(self) -> bool:
         return bool(
-            self.must_persist
-            or self.send_now
+            self.send_now
             or self.send_durable
             or self.chosen
+            or self.accepted
+            or self.promised is not None
             or self.reads
             or self.send_entries
         )
+
+
+NO_EFFECTS: Final = Effects()
+"""The result of every drain that has nothing to report. It is shared, so it must not be modified."""

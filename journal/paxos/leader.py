@@ -30,7 +30,7 @@ apply. The fence ends at that slot. Raft needs only one no-op because it truncat
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import field
 from math import inf
 
@@ -151,6 +151,7 @@ class Leadership:
         self.invites_replacement = False
         """True if the last heartbeat told the followers that they may replace this leader."""
         self.is_full = False
+        self.has_full_peer = False
         self._last_chosen = learner.chosen
         self._heartbeat_at = now
         self.tick(now)
@@ -225,13 +226,14 @@ class Leadership:
         if not self._in_flight:
             self._progress_at = self._now
         self._in_flight_bytes += len(value)
-        late_at = self._now + self._timeouts.late_s(self._in_flight_bytes * len(self._peers_of(membership)))
+        peers = self._peers_of(membership)
+        late_at = self._now + self._timeouts.late_s(self._in_flight_bytes * len(peers))
         self._in_flight[slot] = _Proposal(record, membership, self._now, late_at)
         # The leader is one of its own acceptors. Its vote returns as an Accepted after its own fsync, which
         # runs in parallel with sending the Accepts.
         self._acceptor.accept(record)
         self._outbox.ack(self.ballot, slot)
-        self._outbox.send_all(self._peers_of(membership), self._accept_for(record))
+        self._outbox.send_all(peers, self._accept_for(record))
         self._announced_chosen = self._learner.chosen
         return slot
 
@@ -352,6 +354,8 @@ class Leadership:
         peer.full, peer.compact_to, peer.overfull = reply.full, reply.compact_to, reply.overfull
         peer.can_rest, peer.rests, peer.for_room = reply.can_rest, reply.rests, reply.for_room
         peer.disk_hangs = reply.disk_hangs
+        if reply.full or self.has_full_peer:
+            self.has_full_peer = any(peer.full for peer in self._peers.values())
         if self.reads.is_confirming:
             self._confirm_reads()
         if self.transfer is not None:
@@ -492,16 +496,23 @@ class Leadership:
     def _heartbeat(self, probe: int, reached: tuple[Reached, ...] = ()) -> None:
         """Broadcast a heartbeat with the chosen prefix. Replies echo ``probe``; 0 requests no reply."""
         self._announced_chosen = chosen = self._learner.chosen
-        heartbeat = Heartbeat(
+        self._outbox.send_all(self._memberships.nodes_since(chosen + 1), self._heartbeat_for(probe, reached))
+
+    def _heartbeat_for(self, probe: int, reached: tuple[Reached, ...] = ()) -> Heartbeat:
+        return Heartbeat(
             self.ballot,
-            chosen,
+            self._learner.chosen,
             probe,
             reached,
             self.excused,
             self.snapshot_bytes,
             stalled=self.invites_replacement,
         )
-        self._outbox.send_all(self._memberships.nodes_since(chosen + 1), heartbeat)
+
+    def notify(self, nodes: Iterable[NodeId]) -> None:
+        """Tell ``nodes`` alone of the slots that were chosen since the last broadcast, if there are any."""
+        if self._learner.chosen > self._announced_chosen:
+            self._outbox.send_all(nodes, self._heartbeat_for(0))
 
     def _retry_accepts(self) -> None:
         """Resend overdue Accepts that lack a quorum to the peers that have not voted, up to a byte budget."""
@@ -532,16 +543,21 @@ class Leadership:
         )
         return self._now >= max(oldest.sent_at, self._progress_at) + wait_s
 
-    def flush(self) -> None:
+    @property
+    def owes_notice(self) -> bool:
+        """True if peers have not been told of the last chosen slots, and no proposal is in flight."""
+        return self._learner.chosen > self._announced_chosen and not self._in_flight
+
+    def flush(self, *, sends_notice: bool = True) -> None:
         """Broadcast one heartbeat to confirm the read index of all newly arrived reads. If there are none,
-        announce newly chosen slots, unless proposals are in flight. Called before the effects are drained."""
+        and ``sends_notice``, announce newly chosen slots. Called before the effects are drained."""
         if self.reads.waiting and self.is_recovered:
             # The read index is the chosen prefix now. The new probe is sent after all these reads arrived.
             chosen = self._learner.chosen
             voters = self._memberships.at(chosen + 1).voter_ids
             self._heartbeat(self.reads.start_round(chosen, voters))
             self._confirm_reads()
-        elif self._learner.chosen > self._announced_chosen and not self._in_flight:
+        elif sends_notice and self.owes_notice:
             self._heartbeat(0)
 
     def next_deadline(self) -> float:

@@ -21,6 +21,8 @@ class MembershipHistory:
             relocation = None
         self.relocation = relocation
         """The operator's address override, until a chosen membership records the new addresses."""
+        self.newest: tuple[Slot, Membership]
+        """The most recently chosen membership, as (first slot it governs, membership)."""
         self._firsts: list[int] = []
         self._memberships: list[Membership] = []
         for first, membership in entries:
@@ -41,6 +43,7 @@ class MembershipHistory:
             return
         self._firsts.append(first)
         self._memberships.append(membership)
+        self.newest = first, membership
 
     @property
     def entries(self) -> list[tuple[Slot, Membership]]:
@@ -50,11 +53,6 @@ class MembershipHistory:
     @property
     def latest(self) -> Membership:
         return self._memberships[-1]
-
-    @property
-    def newest(self) -> tuple[Slot, Membership]:
-        """The most recently chosen membership, as (first slot it governs, membership)."""
-        return Slot(self._firsts[-1]), self._memberships[-1]
 
     def at(self, slot: int) -> Membership:
         """Return the membership that governs ``slot``."""

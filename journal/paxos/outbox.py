@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from journal.paxos.effects import Effects, ReadReady, SendEntries
+from journal.paxos.effects import NO_EFFECTS, Effects, ReadReady, SendEntries
 from journal.paxos.messages import Accepted, AcceptedValue, Envelope, Message
 from journal.types import Ballot, NodeId, Slot
 
@@ -72,10 +72,13 @@ class Outbox:
 
     def take(self) -> Effects:
         """Return the effects collected since the last call, and start a new batch."""
-        self._flush_acks()
+        if self._ack_slots:
+            self._flush_acks()
         effects = self._effects
         if self._send_entries:
             effects.send_entries.extend(self._send_entries.values())
             self._send_entries.clear()
+        if not effects:
+            return NO_EFFECTS
         self._effects = Effects()
         return effects

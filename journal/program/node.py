@@ -20,7 +20,6 @@ import logging
 import random
 import signal
 import sys
-import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from functools import partial
@@ -44,7 +43,7 @@ from journal.errors import (
 )
 from journal.http import Door, HttpServer, by_path, listeners
 from journal.limits import Limits
-from journal.node import Node, TrioClock
+from journal.node import Node
 from journal.node.disk.reclaim import make_room_to_install
 from journal.paxos.membership import Membership
 from journal.program import logs
@@ -66,7 +65,7 @@ from journal.program.rejoin_plan import VOTER, Plan
 from journal.program.retired import sweep_retired
 from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.rpc import bridge
-from journal.rpc.driver import HostDriver
+from journal.rpc.driver import HostClock, HostDriver
 from journal.rpc.etcd.gateway import Etcd
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.guard import Guard
@@ -318,7 +317,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             config,
             storage=storage,
             transport=transport,
-            clock=TrioClock(lambda: time.time_ns() // 1_000_000),
+            clock=HostClock(),
             rng=random.Random(),
             log=log,
             membership=membership,

@@ -57,6 +57,9 @@ class CallConnection(Protocol):
 
     def fail(self, call: Call, status: int, text: str, trailers: Trailers) -> None: ...
 
+    def flush(self) -> None:
+        """Send the buffered responses of all calls now."""
+
 
 class Call:
     """One incoming gRPC call: the state of its request, and methods to send its response."""

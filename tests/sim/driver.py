@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
 
 import trio
@@ -41,13 +42,14 @@ class SimDriver(TrioDriver):
             self._failed.set()
 
     def wake_in(self, delay_s: float) -> None:
-        if not self._is_timed:
-            self._is_timed = True
+        wake_at = self._clock.now() + delay_s
+        if wake_at < self._wake_at:
+            self._wake_at = wake_at
             # Rounding can leave a delay that is too small to move the virtual clock.
             self._world.after(max(delay_s, 1e-9), self._end_delay)
 
     def _end_delay(self) -> None:
-        self._is_timed = False
+        self._wake_at = inf
         self.wake()
 
     def set_timer(self, delay_s: float, ring: Callable[[], None]) -> None:

@@ -249,11 +249,7 @@ class DiskSpace:
 
     def plan(self, now: float) -> Plan:
         """Return the leader's response to full disks. A non-leader knows only about its own disk."""
-        core = self._core
-        progress = core.peers_progress
-        if not core.disk_state.full and not any(peer.full for peer in progress.values()):
-            return Plan()
-        return self._plan_with(self._alive(now))
+        return self._plan_with(self._alive(now)) if self._core.has_full_disk else Plan()
 
     def _plan_with(self, members: dict[NodeId, PeerProgress]) -> Plan:
         config = self._config
@@ -272,7 +268,7 @@ class DiskSpace:
 
     def refusal(self, batch: RawBatch, now: float) -> JournalError | None:
         """As leader, return the error if disk space does not allow ``batch``; otherwise None."""
-        full = self.full(now)
+        full = self.full(now) if self._core.has_full_disk else None
         if full is None:
             self._full_since = inf
             return None

@@ -110,10 +110,9 @@ class Writer:
 
     def log(self, writes: Iterable[Write]) -> None:
         """Queue log records, which are written with an fsync. Call it only within the event loop."""
-        queued = len(self.log_writes)
-        self.log_writes.extend(writes)
-        self.log_bytes += sum(len(value) for _key, value in self.log_writes[queued:] if value is not None)
-        if self.log_writes:
+        for write in writes:
+            self.log_writes.append(write)
+            self.log_bytes += len(write[1] or b"")
             self._is_ready = True
 
     def space(self, writes: Iterable[Write], now: float) -> None:
@@ -249,7 +248,8 @@ class Writer:
             call()
         if batch.after:
             self._host.is_durable(batch.after)
-        self._host.answer_learners(batch.learners)
+        if batch.learners:
+            self._host.answer_learners(batch.learners)
 
 
 @dataclass(slots=True)

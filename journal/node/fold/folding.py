@@ -162,8 +162,8 @@ class Folding:
             self._admission.folded(folded, entry.value, now, self._writer.last_sync_s)
             self._commands.folded(entry.slot, self._space.revision)
             work += 1
-            if kind_of(entry.value) == KIND_OFFERS:
-                count = sum(len(verdicts) for verdicts in folded.verdicts)
+            if folded.kind == KIND_OFFERS:
+                count = sum(map(len, folded.verdicts))
                 accepted = folded.revision - folded.before
                 offers += count
                 work += count + OPERATION * len(self._space.changed.records)

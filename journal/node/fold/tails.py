@@ -92,6 +92,11 @@ class TailHub:
         return self._space.revision
 
     @property
+    def is_awaited(self) -> bool:
+        """True if any tail or watch reads this node's commits."""
+        return bool(self.open or self._waiters or self.watches)
+
+    @property
     def lag(self) -> int:
         """Number of revisions not yet sent to the slowest tail that is registered with ``watch``."""
         unsent = self.watches.unsent

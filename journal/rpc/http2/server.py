@@ -184,7 +184,7 @@ class Connection(Http2End, asyncio.Protocol):
         if len(data) < len(preface):
             return 0
         self._has_begun = True
-        self._flush()
+        self.flush()
         return len(preface)
 
     def _on_data(self, flags: int, stream: int, payload: bytes) -> None:
@@ -554,9 +554,9 @@ class Connection(Http2End, asyncio.Protocol):
         self._out.append(data)
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._loop.call_soon(self._flush)
+            self._loop.call_soon(self.flush)
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
         self._is_flush_due = False
         out, self._out = self._out, []
         if self._transport is not None and out and not self._transport.is_closing():
@@ -602,7 +602,7 @@ class Connection(Http2End, asyncio.Protocol):
         self._is_closing = True
         last_served = self._last_stream if self._last_served is None else self._last_served
         self._out.append(frames.goaway(last_served, code, why))
-        self._flush()
+        self.flush()
         if self._transport is not None:
             self._transport.close()
             self._stop_timer()

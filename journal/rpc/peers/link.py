@@ -29,17 +29,13 @@ from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers.calls import PeerCall, StreamEnd, call_peer
 from journal.rpc.peers.outgoing import Stream
 from journal.rpc.peers.pings import PING_INTERVAL_S, PeerPings
-from journal.rpc.peers.send_queue import SendQueue, is_commit_notice
+from journal.rpc.peers.send_queue import SendQueue
 from journal.security.access import Access
 from journal.security.policy import Caller
 from journal.status import LinkStatus
 from journal.types import NodeId
 
 _OFFLINE_BYTES_MAX = 1024 * 1024
-_COMMIT_NOTICE_DELAY_S = 0.003
-"""How long a commit notice (a message that only announces chosen slots) waits to be sent with the next
-Accept, which saves a gRPC message each way if a client submits again at once. Only readers on other nodes are
-delayed. A notice does not wait if no message followed the previous one within this time."""
 ADDRESS_TIMEOUT_S = 1.0
 """Timeout per address for a peer that may be at either of two addresses."""
 _RETRY_S = 0.1
@@ -122,11 +118,7 @@ class Link:
         self._split_parcel = b""
         """The serialized large message that is being written in parts."""
         self._due = False
-        """True if the queued messages should be written now."""
-        self._notice_timer: asyncio.TimerHandle | None = None
-        self._notice_at = 0.0
-        self._expects_followup = True
-        """True if another message followed the latest commit notice within ``_COMMIT_NOTICE_DELAY_S``."""
+        """True if there may be messages or a ping to write."""
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._run())
 
@@ -140,51 +132,33 @@ class Link:
         """Queue a message; if full, drop it or, while disconnected, the oldest. Call ``flush`` afterwards."""
         if not self._connected:
             self._queue.trim(_OFFLINE_BYTES_MAX - message_bytes(message))
-        if not self._queue.put(message):
+        if self._queue.put(message):
+            self._due = True
+        else:
             self._drop()
-            return
-        now = self._loop.time()
-        if not is_commit_notice(message):
-            self._expects_followup = now - self._notice_at < _COMMIT_NOTICE_DELAY_S
-            self._due = True
-            return
-        self._notice_at = now
-        if not self._expects_followup:
-            self._due = True
-        elif self._notice_timer is None:
-            self._notice_timer = self._loop.call_later(_COMMIT_NOTICE_DELAY_S, self._notice_delay_over)
-
-    def _notice_delay_over(self) -> None:
-        self._expects_followup = False
-        self.wake()
 
     def wake(self) -> None:
-        """Write the queued messages now, including a delayed commit notice."""
+        """Write the queued messages, and the ping or pong that is due."""
         self._due = True
         self.flush()
 
     def flush(self) -> None:
-        """Write the due messages while the stream is ready. The rest follow together afterwards."""
-        while self._stream is not None and self._stream.is_ready:
+        """Write the queued messages while the stream is ready. The rest follow together afterwards."""
+        while self._due and self._stream is not None and self._stream.is_ready:
             parcel = self._next_parcel()
-            if parcel is None:
+            if not parcel:
                 return
             self._stream.send(parcel)
 
-    def _next_parcel(self) -> bytes | None:
-        """Return the next gRPC message to write to the peer, serialized; None if nothing is due."""
-        if not self._due:
-            self._dropped = 0
-            return None
+    def _next_parcel(self) -> bytes:
+        """Return the next gRPC message to write to the peer, serialized; empty if there is none."""
         if self._split_parcel and (ping := self._ping()):
             return ping
         messages, part, parts = self._queue.take()
-        self._due = bool(self._queue)
-        if self._notice_timer is not None:
-            self._notice_timer.cancel()
-            self._notice_timer = None
+        if not self._queue.bytes:
+            self._due, self._dropped = False, 0
         if parts == 1:
-            return self._serialize(messages) + self._ping() or None
+            return self._serialize(messages) + self._ping()
         if part == 0:
             self._split_parcel = self._serialize(messages)
         whole, more = self._split_parcel, part + 1 < parts
@@ -219,8 +193,6 @@ class Link:
 
     def close(self) -> None:
         self._task.cancel()
-        if self._notice_timer is not None:
-            self._notice_timer.cancel()
 
     async def closed(self) -> None:
         """Wait until the stream is closed."""

@@ -22,7 +22,6 @@ from typing import Final, NamedTuple
 from journal.node.requests.leader_calls import LEASE_CALLS
 from journal.paxos.messages import (
     Accept,
-    Accepted,
     Forward,
     Heartbeat,
     Learned,
@@ -37,6 +36,7 @@ from journal.types import Ballot
 
 PARCEL_BYTES_MAX: Final = 64 * 1024
 """A larger Paxos message is sent in parts of this size. A part takes 0.2 s if four peers share 10 Mbit/s."""
+_WITH_LOG_DATA: Final = frozenset((Accept, Promise, Learned, Shown, SnapshotChunk))
 
 
 class Parcel(NamedTuple):
@@ -61,11 +61,9 @@ def is_commit_notice(message: Message) -> bool:
 
 def _repeat_key(message: Message) -> Hashable:
     """Return a key that is equal for retransmissions of a message; None if it carries no log data."""
-    if type(message) in (Accepted, Heartbeat):
-        return None
+    if type(message) is Accept:
+        return Accept, message.ballot, message.slot
     match message:
-        case Accept():
-            return Accept, message.ballot, message.slot
         case Promise() if message.accepted:
             return Promise, message.ballot, message.first
         case Learned() | Shown() if message.entries:
@@ -97,11 +95,12 @@ class SendQueue:
 
     def put(self, message: Message) -> bool:
         """Queue ``message``, unless a copy of it is already queued. Return False if the queue is full."""
-        key = _repeat_key(message)
+        size = message_bytes(message)
+        key = _repeat_key(message) if type(message) in _WITH_LOG_DATA else None
         if key in self._keys:
             return True
         self._drop_superseded(message)
-        lane, size = self._lane_of(message, key), message_bytes(message)
+        lane = self._lane_of(message, key, size)
         # Entries leave room for control messages, and an empty lane takes a message of any size.
         reserve = 0 if lane is self._control else self._bytes_max // 32
         if lane and self.bytes + size + reserve > self._bytes_max:
@@ -113,7 +112,7 @@ class SendQueue:
             self._keys.add(key)
         return True
 
-    def _lane_of(self, message: Message, key: Hashable) -> deque[_Queued]:
+    def _lane_of(self, message: Message, key: Hashable, size: int) -> deque[_Queued]:
         if type(message) is Accept or is_commit_notice(message):
             return self._entries
         if type(message) is Forward and message.kind not in LEASE_CALLS and not message.is_express:
@@ -121,7 +120,7 @@ class SendQueue:
         # The empty page that ends a promise must stay behind the page before it.
         if key is not None or (type(message) is Promise and message.first > message.chosen + 1):
             return self._responses
-        return self._control if message_bytes(message) <= PARCEL_BYTES_MAX else self._responses
+        return self._control if size <= PARCEL_BYTES_MAX else self._responses
 
     def _drop_superseded(self, message: Message) -> None:
         """Drop queued messages that ``message`` makes obsolete."""

@@ -403,6 +403,8 @@ class Dispatcher:
                     call.reply(self._submissions.result(answer).SerializeToString())
             except Exception:
                 self._bug(call)
+        for call, _answer in answers:
+            call.connection.flush()  # not in the next iteration of the event loop, behind new requests
 
     def _renew(self, call: Call, message: bytes) -> None:
         lease = self._request(methods.LEASE_RENEW, call, message).lease

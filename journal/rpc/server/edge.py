@@ -260,13 +260,11 @@ class Edge:
     async def barrier(self, consistency: pb.Consistency, at_least: int) -> None:
         """Wait until ``node.space`` satisfies ``consistency``. Raises ``Unavailable``, ``Overloaded``."""
         self.counters.reads[_CONSISTENCIES.get(consistency, "unknown")] += 1
-        if consistency == pb.CONSISTENCY_LOCAL:
-            return
         if consistency == pb.CONSISTENCY_LINEARIZABLE:
             _read: Revision = await self.answer(lambda reply: self.node.read_barrier(reply))
-        elif consistency == pb.CONSISTENCY_AT_LEAST:
-            revision = Revision(at_least)
-            if self.node.space.revision < revision:
+        elif consistency in (pb.CONSISTENCY_LOCAL, pb.CONSISTENCY_AT_LEAST):
+            revision = Revision(at_least if consistency == pb.CONSISTENCY_AT_LEAST else 0)
+            if self.node.space.revision < revision or self.node.is_fold_deferred:
                 _reached: Revision = await self.answer(
                     lambda reply: self.node.read_barrier(reply, at_least=revision, linearizable=False)
                 )

@@ -249,6 +249,9 @@ class GrpcioConnection:
     def end(self, call: _GrpcioCall) -> None:
         self._finish(call)
 
+    def flush(self) -> None:
+        """Do nothing: grpcio decides when responses are written."""
+
     def reply(self, call: _GrpcioCall, message: bytes) -> None:
         self._finish(call)
         call.queue(message)

@@ -315,6 +315,7 @@ class FakeNode:
     def __init__(self, limits: Limits | None = None) -> None:
         self.config = SimpleNamespace(cluster=CLUSTER, node=NodeId(1), limits=limits or Limits())
         self.history = ""
+        self.is_fold_deferred = False
         self.space = SimpleNamespace(revision=Revision(0), get=lambda key, at=None: None)
         self.tails = SimpleNamespace(mentions={})
         self.leader_endpoint = (NodeId(1), "127.0.0.1:1")

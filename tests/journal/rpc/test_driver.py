@@ -305,3 +305,20 @@ def test_new_alarm_replaces_the_pending_one(drive: Callable[[Case], None]) -> No
         assert rung == ["first", "second"]
 
     drive(case)
+
+
+def test_delayed_wake_is_not_held_up_by_a_later_one_that_was_requested_before(
+    drive: Callable[[Case], None],
+) -> None:
+    async def case(driver: Driver) -> None:
+        turns = Turns()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(driver.run, turns)
+            driver.wake()
+            await turns.upto(1)
+            driver.wake_in(3_600)
+            driver.wake_in(0.001)
+            await turns.upto(2)
+            nursery.cancel_scope.cancel()
+
+    drive(case)

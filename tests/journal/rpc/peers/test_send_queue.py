@@ -118,3 +118,18 @@ def test_byte_count_returns_to_zero_after_random_puts_takes_and_trims(seed):
 def test_a_large_forwarded_result_does_not_block_control_messages():
     result = Forwarded(OLD, 1, 1, 0, LARGE, None)
     assert delivered(queue_of(result, HEARTBEAT)) == [replace(HEARTBEAT, overtook=True), result]
+
+
+def test_queued_commit_notice_is_dropped_only_by_an_accept_that_says_as_much():
+    ballot = Ballot(1, 1)
+    accept = Accept(ballot, 9, b"value", 5)
+    for notice, is_kept in [
+        (Heartbeat(ballot, 5, 0), False),
+        (Heartbeat(ballot, 6, 0), True),
+        (Heartbeat(Ballot(2, 2), 5, 0), True),
+        (Heartbeat(ballot, 5, 7), True),
+    ]:
+        queue = SendQueue(1 << 20)
+        queue.put(notice)
+        queue.put(accept)
+        assert queue.take().messages == [notice] * is_kept + [accept]

@@ -18,9 +18,9 @@ from journal.rpc import bridge, methods
 from journal.rpc.channels import channel_options
 from journal.rpc.grpcio_tls import client_files, open_channel
 from journal.rpc.pb import paxos_pb2 as px
-from journal.rpc.peers import calls, link, pings
+from journal.rpc.peers import calls, link
 from journal.rpc.peers.codec import pack_message
-from journal.rpc.peers.transport import MD_REACHED, GrpcTransport
+from journal.rpc.peers.transport import MD_REACHED
 from journal.types import Ballot, NodeId, Slot
 from tests.journal.rpc.harness import CLUSTER, guest, make_transport
 from tests.support.journal.peers import FakeRegistry, Peer, access_of, learn, peer, send
@@ -57,78 +57,6 @@ async def test_two_peers_can_send_to_each_other_at_the_same_time() -> None:
         two.transport.send([Envelope(NodeId(2), NodeId(1), learn(2))])
         await eventually(lambda: one.got and two.got)
         assert one.got[0].sender == 2 and two.got[0].sender == 1
-
-
-@guest
-async def test_commit_notice_is_piggybacked_on_the_next_message(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    parcels: list[int] = []
-    deliver_parcel = GrpcTransport._deliver_parcel
-
-    def count(self: GrpcTransport, sender: NodeId, parcel: px.Parcel) -> None:
-        if parcel.envelopes:
-            parcels.append(len(parcel.envelopes))
-        deliver_parcel(self, sender, parcel)
-
-    monkeypatch.setattr(GrpcTransport, "_deliver_parcel", count)
-    monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 60.0)
-    monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)  # a ping would carry the notice
-    news, probe = Heartbeat(BALLOT, Slot(1), 0), Heartbeat(BALLOT, Slot(1), 7)
-    async with peer(1) as one, peer(2) as two:
-        one.transport.set_peers({NodeId(2): two.endpoint})
-        await eventually(lambda: one.log.named("peer.connected"))
-        send(one.transport, 2, news)
-        await trio.testing.wait_all_tasks_blocked(0.05)
-        assert not two.got
-        send(one.transport, 2, probe)
-        await eventually(lambda: two.got)
-        assert [envelope.message for envelope in two.got] == [news, probe]
-        monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 0.001)
-        send(one.transport, 2, news)  # with no following message, it is sent after the delay
-        await eventually(lambda: len(two.got) == 3)
-    assert parcels == [2, 1]
-
-
-@guest
-async def test_commit_notice_made_redundant_by_an_accept_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 60.0)
-    other, probe = Ballot(2, NodeId(2)), Heartbeat(BALLOT, Slot(1), 7)
-    accept = Accept(BALLOT, Slot(9), b"value", Slot(5), inherited=True)
-    kept = [Heartbeat(other, Slot(5), 0), Heartbeat(BALLOT, Slot(6), 0), probe, learn(1)]
-    async with peer(1) as one, peer(2) as two:
-        one.transport.set_peers({NodeId(2): two.endpoint})
-        await eventually(lambda: one.log.named("peer.connected"))
-        send(one.transport, 2, Heartbeat(BALLOT, Slot(5), 0), accept)
-        await eventually(lambda: two.got)
-        assert [envelope.message for envelope in two.got] == [accept]
-        for earlier in kept:
-            two.got.clear()
-            send(one.transport, 2, earlier, accept)
-            await eventually(lambda: len(two.got) == 2)
-            assert [envelope.message for envelope in two.got] == [earlier, accept]
-
-
-@guest
-async def test_commit_notice_is_not_delayed_if_no_message_followed_the_last_one(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 0.001)
-    monkeypatch.setattr(pings, "PING_INTERVAL_S", 600.0)
-    news, probe = Heartbeat(BALLOT, Slot(1), 0), Heartbeat(BALLOT, Slot(1), 7)
-    async with peer(1) as one, peer(2) as two:
-        one.transport.set_peers({NodeId(2): two.endpoint})
-        await eventually(lambda: one.log.named("peer.connected"))
-        send(one.transport, 2, news)
-        await eventually(lambda: len(two.got) == 1)
-        monkeypatch.setattr(link, "_COMMIT_NOTICE_DELAY_S", 60.0)
-        send(one.transport, 2, news)  # at once
-        await eventually(lambda: len(two.got) == 2)
-        send(one.transport, 2, probe)  # soon enough that the notice could have been piggybacked
-        await eventually(lambda: len(two.got) == 3)
-        send(one.transport, 2, news)
-        await trio.testing.wait_all_tasks_blocked(0.05)
-        assert len(two.got) == 3, "the next commit notice is delayed again"
 
 
 @guest
