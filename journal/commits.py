@@ -93,21 +93,21 @@ def commits(slot: Slot, entry: bytes, outcome: bytes) -> list[Commit]:
     not_applied, computed = msgpack.unpackb(head.body, use_list=False)
     time_ms, batches = unpack_offers(entry)
     results = {(batch, offer, mutation): result for batch, offer, mutation, result in computed}
-    revision = head.before
+    revision: int = head.before
+    new = tuple.__new__  # twice as fast as the constructor of a named tuple
     slot_commits: list[Commit] = []
     for batch_index, (client, _acked, _base, offers) in enumerate(batches):
         skipped = {index for index, _verdict in not_applied[batch_index]}
         for index, offer in enumerate(offers):
             if index in skipped:
                 continue
-            revision = Revision(revision + 1)
+            revision += 1
             mutations = offer[6]
             if len(mutations) == 1 and mutations[0][0] == PUT:
-                _kind, key, value, lease = mutations[0]
-                changes: tuple[Change, ...] = (Change(key, value, lease),)
+                changes: tuple[Change, ...] = (new(Change, mutations[0][1:]),)
             else:
                 changes = _changes(mutations, batch_index, index, results)
-            slot_commits.append(Commit(revision, slot, time_ms, client, offer[0], offer[1], changes))
+            slot_commits.append(new(Commit, (revision, slot, time_ms, client, offer[0], offer[1], changes)))
     if revision != head.after:
         raise ProtocolViolation(f"slot {slot}: entry and outcome record do not match")
     return slot_commits
@@ -120,7 +120,7 @@ def _changes(
     for index, mutation in enumerate(mutations):
         kind = mutation[0]
         if kind == PUT:
-            changes[mutation[1]] = Change(mutation[1], mutation[2], mutation[3])
+            changes[mutation[1]] = tuple.__new__(Change, mutation[1:])
         elif kind == DELETE:
             if (batch, offer, index) not in results:
                 changes[mutation[1]] = Change(mutation[1], None, 0)

@@ -2,7 +2,9 @@
 
 A tail is a position: the last revision that it has sent. It *reads* the commits after its position and
 *waits* if there are none. So a slow tail costs only its position, and memory is bounded by one shared buffer
-of recent slots. A tail that falls behind that buffer is served from the log at its own pace.
+of recent slots. A tail that falls behind that buffer is served from the log at its own pace. A lagging tail
+with a key filter reads only the slots that changed its keys. It finds them through the keys' records if they
+are few (``key_search``), and otherwise through an index of the log that all such tails share (``log_index``).
 
 Commits are identical whether they come from the buffer or from the log: ``journal.commits.commits`` builds
 both from the entry and the outcome that the fold recorded for it.
@@ -11,19 +13,20 @@ both from the entry and the outcome that the fold recorded for it.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from journal.commits import Commit, Interest, accepted_offers, commits, outcome_head
+from journal.commits import OUTCOME_HEAD, Commit, Interest, accepted_offers, outcome_head
 from journal.errors import InvalidRequest, Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture
 from journal.limits import Limits
+from journal.node.fold.key_search import CHANGE_COST, KeySearch
+from journal.node.fold.log_index import FoldedSlot, LogIndex, Ranges, Step
 from journal.node.fold.watches import Watch, Watches
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
-from journal.storage.log import LogStore
+from journal.storage.log import GONE, LogStore
+from journal.storage.records import OUTCOME, number_key, verify_checksum
 from journal.types import Revision, Slot
-from journal.util.lazy import dataclass
 
 LABELS_MAX = 50_000
 """Size of the cache of offer labels by revision, which rejections use to name the conflicting offer."""
@@ -34,8 +37,14 @@ LABEL_WORK = 10
 OFFERS_READ_BYTES_MAX, SLOT_READ_BYTES = 16 * 1024 * 1024, 4096
 """Limit on log bytes decoded to check one batch for reused offer ids, and the overhead charged per entry."""
 
-SKIP_CHANGES_MAX = 64
-"""A tail with a key filter skips ahead to its keys' next change, if at most about this many are unread."""
+NEAR_BYTES_MAX = 32 * 1024
+"""A filtered tail that lags by at most this much reads all commits, which costs less than indexing them."""
+SEARCH_COST_MIN, SEARCH_COST_MAX = 256, 200_000
+"""Bounds on what a tail may spend on its keys' records (``key_search``). Between them, all lagging tails
+together may spend half the cost of a pass over the log, which they would share."""
+SEARCH_STEP_COST = 1_000
+LOG_READ_SLOTS, LOG_READ_BYTES = 128, 256 * 1024
+"""How much of the log is read from storage at once."""
 
 
 class TailChunk(NamedTuple):
@@ -46,22 +55,6 @@ class TailChunk(NamedTuple):
     commits: list[Commit]
 
 
-@dataclass(slots=True)
-class _Recent:
-    """A recently folded slot, kept in memory for tails. Its commits are built on first use."""
-
-    slot: Slot
-    first: Revision
-    last: Revision
-    entry: bytes
-    outcome: bytes
-    size: int
-    """Size of the entry plus its recorded results (``outcome``): a small entry may compute large values."""
-    offset: int
-    """The total size of all slots given to tails so far, including this one."""
-    commits: list[Commit] | None = None
-
-
 class TailHub:
     """Serves a node's commits to all of its tails."""
 
@@ -69,7 +62,8 @@ class TailHub:
         self._space = space
         self._log = log
         self._limits = limits
-        self._recent: deque[_Recent] = deque()
+        self._recent: deque[FoldedSlot] = deque()
+        self._recent_by_slot: dict[int, FoldedSlot] = {}
         self._recent_bytes = 0
         self._flushed = space.applied
         self._labels: dict[int, str] = {}
@@ -81,6 +75,9 @@ class TailHub:
         self._published = space.revision
         """Revision up to which the watches have been notified."""
         self.watches = Watches()
+        self._index = self._new_index()
+        self._lagging: dict[Watch, KeySearch | bool] = {}
+        """The filtered tails that are catching up. Each has its search, or whether it may begin one."""
         self.mentions: dict[bytes, Callable[[], None]] = {}
         """Callbacks to run when an entry contains the given bytes anywhere, or a snapshot is installed. For
         rarely written keys: unlike a watch, this adds no per-key cost to other offers."""
@@ -109,17 +106,12 @@ class TailHub:
         if folded.revision == folded.before:
             return 0
         size = len(entry.value) + len(folded.outcome)
-        self._recent.append(
-            _Recent(
-                folded.slot,
-                Revision(folded.before + 1),
-                folded.revision,
-                entry.value,
-                folded.outcome,
-                size,
-                size + (self._recent[-1].offset if self._recent else 0),
-            )
+        offset = size + (self._recent[-1].offset if self._recent else 0)
+        recent = FoldedSlot(
+            folded.slot, folded.first_revision, folded.revision, entry.value, folded.outcome, size, offset
         )
+        self._recent.append(recent)
+        self._recent_by_slot[folded.slot] = recent
         self._recent_bytes += size
         self._trim()
         self._published = folded.revision
@@ -146,6 +138,9 @@ class TailHub:
         it will get ``RevisionCompacted``."""
         self._log = log
         self._recent.clear()
+        self._recent_by_slot.clear()
+        self._index = self._new_index()
+        self._lagging = dict.fromkeys(self._lagging, False)
         self._recent_bytes = 0
         self._flushed = self._space.applied
         self._labels.clear()
@@ -168,7 +163,7 @@ class TailHub:
             and self._recent_bytes > self._limits.tail_recent_bytes_max
             and recent[0].slot <= self._flushed
         ):
-            self._recent_bytes -= recent.popleft().size
+            self._recent_bytes -= self._recent_by_slot.pop(recent.popleft().slot).size
 
     def label_of(self, revision: Revision) -> str:
         """Return the label of the offer that created ``revision``. Empty if the log no longer has it, or if
@@ -239,16 +234,14 @@ class TailHub:
     def read(self, after: Revision, bytes_max: int) -> TailChunk:
         """Return commits from ``after + 1`` on: about ``bytes_max``, in whole slots and at least one. Raises
         ``RevisionCompacted``, ``RevisionInFuture`` or ``RecordDamaged``."""
-        current = self._space.revision
-        if after > current:
-            raise RevisionInFuture(after, current)
+        self._check_readable(after)
+        return self._read(after, self._space.revision, bytes_max)
+
+    def _check_readable(self, after: Revision) -> None:
+        if after > self._space.revision:
+            raise RevisionInFuture(after, self._space.revision)
         if after < self._space.compacted:
             raise RevisionCompacted(Revision(after + 1), Revision(self._space.compacted + 1))
-        if after == current:
-            return TailChunk(Revision(after + 1), after, [])
-        if self._recent and self._recent[0].first <= after + 1:
-            return self._from_recent(after, bytes_max)
-        return self._from_log(after, bytes_max)
 
     def is_within(self, first: int, bytes_max: int) -> bool:
         """Return whether a tail can read from revision ``first`` in memory, at most ``bytes_max`` behind."""
@@ -257,25 +250,73 @@ class TailHub:
             return first > self._space.revision
         return recent[-1].offset - recent[self._position_of(first)].offset <= bytes_max
 
-    def take(self, watch: Watch, bytes_max: int, only: Sequence[tuple[bytes, bytes]] = ()) -> TailChunk:
+    def take(
+        self, watch: Watch, bytes_max: int, *, until: Revision | None = None, searches: bool = False
+    ) -> TailChunk:
         """Return the next commits for ``watch``, which must have some pending, and move it past them.
-        Revisions known to leave the key ranges ``only`` unchanged are skipped unread. Raises as ``read``
-        does."""
+
+        Changes outside its key ranges may be left out, and the chunk may be empty although more is pending.
+        It goes no further than the slot of ``until``. With ``searches``, the deletion of a key that the same
+        offer created may be left out too. Raises as ``read`` does.
+        """
         assert watch.first is not None
-        after = Revision(watch.first - 1)
-        if only:
-            with suppress(RecordDamaged):  # perhaps an old version, which the reader does not need
-                after = self._space.unchanged_until(only, after, SKIP_CHANGES_MAX)
-        is_at_end = after == self._space.revision
-        chunk = TailChunk(Revision(after + 1), after, []) if is_at_end else self.read(after, bytes_max)
+        after, current = Revision(watch.first - 1), self._space.revision
+        self._check_readable(after)
+        until = current if until is None else min(until, current)
+        if not watch.ranges or self.is_within(watch.first, NEAR_BYTES_MAX):
+            chunk = self._read(after, until, bytes_max)
+        else:
+            step = Step(after, after, until, bytes_max, [])
+            self._lagging.setdefault(watch, True)
+            if not (searches and self._search(watch, step)):
+                self._index.select(watch.ranges, step)
+            chunk = TailChunk(watch.first, step.last, step.commits)
         self.advance(watch, chunk.last)
         return chunk
+
+    def _search(self, watch: Watch, step: Step) -> bool:
+        """Advance ``step`` by the records of the watched keys; return False if the log's index is cheaper."""
+        search = self._lagging[watch]
+        if not isinstance(search, KeySearch) or search.through <= step.after:
+            if search is False or self._index.covers(Revision(step.after + 1)):
+                return False
+            search = KeySearch(self._space, watch.ranges, step.after)
+        allowance = min(search.through - step.after, SEARCH_COST_MAX) // (2 * len(self._lagging))
+        cost_max = max(allowance, SEARCH_COST_MIN)
+        self._lagging[watch] = False  # unless the search succeeds
+        try:
+            if not search.is_ready:
+                search.scan(min(cost_max, search.cost + SEARCH_STEP_COST))
+                if search.cost > cost_max:
+                    return False
+            if search.is_ready:
+                self._visit(search, watch.interest, step)
+        except RecordDamaged:  # perhaps an old version, which the reader does not need
+            return step.last > step.after
+        self._lagging[watch] = search
+        return True
+
+    def _visit(self, search: KeySearch, interest: Interest, step: Step) -> None:
+        for revision in search.revisions(step.after):
+            if revision > step.until:
+                break
+            commit = self._index.commit_at(revision, step)
+            if commit is None:
+                step.last = Revision(revision - 1)
+                return
+            step.add(*interest.of([commit]))
+            step.work += CHANGE_COST
+            if step.is_over or not step.may_decode:
+                return
+        step.last = min(search.through, step.until)
 
     def advance(self, watch: Watch, last: Revision) -> None:
         """Record that the tail of ``watch`` has read up to revision ``last``."""
         watch.take()
         if last < self._space.revision:
             watch.note(Revision(last + 1))
+        elif self._lagging:
+            self._lagging.pop(watch, None)
 
     def wait(self, after: Revision, wake: Callable[[], None]) -> Callable[[], None]:
         """Call ``wake`` once, when a revision later than ``after`` exists. Return a function that cancels."""
@@ -286,15 +327,20 @@ class TailHub:
         self._waiters[token] = wake
         return lambda: self._waiters.pop(token, None) and None
 
-    def watch(self, interest: Interest, wake: Callable[[], None], after: Revision) -> Watch:
+    def watch(
+        self, interest: Interest, wake: Callable[[], None], after: Revision, ranges: Ranges = ()
+    ) -> Watch:
         """Register the keys of interest to a tail that has read up to ``after``, until ``unwatch``. ``wake``
-        is called whenever new commits may affect them."""
-        watch = Watch(interest, wake, Revision(after + 1))
+        is called whenever new commits may affect them. ``ranges``: the part of them that it needs."""
+        watch = Watch(interest, wake, Revision(after + 1), ranges)
         self.watches.add(watch)
+        if watch.ranges and after < self._space.revision:
+            self._lagging[watch] = True
         return watch
 
     def unwatch(self, watch: Watch) -> None:
         self.watches.remove(watch)
+        self._lagging.pop(watch, None)
 
     def _position_of(self, revision: int) -> int:
         """Return the buffer index of the slot that contains ``revision``."""
@@ -314,43 +360,59 @@ class TailHub:
             position = low
         return position
 
-    def _from_recent(self, after: Revision, bytes_max: int) -> TailChunk:
-        recent, position = self._recent, self._position_of(after + 1)
-        collected: list[Commit] = []
-        size = 0
-        last = after
-        while position < len(recent) and (not size or size < bytes_max):
-            item = recent[position]
-            if item.commits is None:
-                item.commits = commits(item.slot, item.entry, item.outcome)
-            collected.extend(item.commits if item.first > after else item.commits[after + 1 - item.first :])
-            last = item.last
-            size += item.size
-            position += 1
-        return TailChunk(Revision(after + 1), last, collected)
+    def _new_index(self) -> LogIndex:
+        return LogIndex(self._slots_from, lambda revision: self._space.slots.of_revision(revision))
 
-    def _from_log(self, after: Revision, bytes_max: int) -> TailChunk:
+    def _read(self, after: Revision, until: Revision, bytes_max: int) -> TailChunk:
+        first, last = Revision(after + 1), after
         collected: list[Commit] = []
-        last, size = after, 0
-        slot = self._space.slots.of_revision(Revision(after + 1))
+        if after < until:
+            if self._recent and self._recent[0].first <= first:
+                slots = self._slots_from(self._recent[self._position_of(first)].slot)
+            else:
+                slots = self._slots_from(self._space.slots.of_revision(first), None, bytes_max)
+            for folded in slots:
+                collected += folded.decoded()[max(0, first - folded.first) :]
+                last, bytes_max = folded.last, bytes_max - folded.size
+                if last >= until or bytes_max <= 0:
+                    break
+            assert last > after, (after, self._space.revision)
+        return TailChunk(first, last, collected)
+
+    def _slots_from(
+        self, first: Slot, last: Slot | None = None, read_bytes: int = LOG_READ_BYTES
+    ) -> Iterator[FoldedSlot]:
+        """Yield the folded slots from ``first`` to ``last`` that made revisions. They end early at a damaged
+        one, and raise ``RecordDamaged`` if there was none before it."""
+        last = last or self._space.applied
         # In a later slot, storage may still hold a value that this node accepted and that was not chosen.
-        while not collected and slot <= self._flushed:
-            entries = self._log.read(slot, self._flushed, bytes_max)
-            if not entries:
-                raise self._log.missing(slot)
-            for entry in entries:
-                slot = Slot(entry.slot + 1)
-                outcome = self._space.slots.outcome(entry.slot)
-                if outcome is not None:
-                    collected.extend(
-                        commit
-                        for commit in commits(entry.slot, entry.value, outcome)
-                        if commit.revision > after
-                    )
-                    size += len(entry.value) + len(outcome)
-                    if collected and size >= bytes_max:
-                        break
-        if collected:
-            last = collected[-1].revision
-        assert last > after, (after, self._space.revision)
-        return TailChunk(Revision(after + 1), last, collected)
+        stored = min(last, self._flushed, self._recent[0].slot - 1 if self._recent else last)
+        folded = None
+        try:
+            while first <= stored:
+                entries = self._log.read(first, Slot(min(stored, first + LOG_READ_SLOTS - 1)), read_bytes)
+                if not entries:
+                    raise self._log.missing(first)
+                first = Slot(entries[-1].slot + 1)
+                for entry, outcome in self._with_outcomes(entries):
+                    _chain, before, after = OUTCOME_HEAD.unpack_from(outcome)
+                    if after > before:
+                        size = len(entry.value) + len(outcome)
+                        folded = FoldedSlot(entry.slot, before + 1, after, entry.value, outcome, size)
+                        yield folded
+        except RecordDamaged:
+            if folded is None:
+                raise
+            return
+        for slot in range(first, last + 1):
+            if slot in self._recent_by_slot:
+                yield self._recent_by_slot[slot]
+
+    def _with_outcomes(self, entries: list[AcceptedValue]) -> Iterator[tuple[AcceptedValue, bytes]]:
+        start, stop = number_key(OUTCOME, entries[0].slot), number_key(OUTCOME, entries[-1].slot + 1)
+        records = self._space.reader.iterate(start, stop)
+        for entry in entries:
+            key, raw = next(records, (stop, b""))
+            if key != (expected := number_key(OUTCOME, entry.slot)):
+                raise RecordDamaged(expected, GONE)
+            yield entry, verify_checksum(key, raw)

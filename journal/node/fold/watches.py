@@ -19,16 +19,21 @@ from journal.offers import PUT
 from journal.types import Revision
 
 if TYPE_CHECKING:
+    from journal.node.fold.log_index import Ranges
     from journal.space import Folded
 
 
 class Watch:
     """One tail's subscription. The tail calls ``take``, sends the commits, then calls ``delivered``."""
 
-    __slots__ = ("_delivering", "_wake", "first", "interest")
+    __slots__ = ("_delivering", "_wake", "first", "interest", "ranges")
 
-    def __init__(self, interest: Interest, wake: Callable[[], None], first: Revision) -> None:
+    def __init__(
+        self, interest: Interest, wake: Callable[[], None], first: Revision, ranges: Ranges = ()
+    ) -> None:
         self.interest = interest
+        self.ranges = ranges or (interest.ranges() if interest else ())
+        """The key ranges that the tail needs, within ``interest``; empty if it needs every commit."""
         self.first: Revision | None = first
         """First revision that may affect the tail and has not been taken; None if there is none."""
         self._wake = wake

@@ -28,6 +28,7 @@ from journal.rpc.etcd.api import METHODS, Api, refusal
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.etcd.errors import Error, invalid
 from journal.rpc.etcd.members import CLUSTER_VERSION, VERSION
+from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
@@ -181,7 +182,9 @@ class _Stream(_CountedBody):
     async def read(self) -> Any:
         return self._requests.popleft() if self._requests else grpc.aio.EOF
 
-    async def write(self, message: Message, /) -> None:
+    async def write(self, message: Message | bytes, /) -> None:
+        if isinstance(message, bytes):  # only the events of a watch arrive encoded
+            message = pb.WatchResponse.FromString(message)
         await self._responses.put(message)
 
     async def send_initial_metadata(self, _metadata: Any, /) -> None:

@@ -2,28 +2,28 @@
 
 One task serves all watches of a stream, so ``created`` precedes a watch's events, and progress never
 overtakes them. Reading events gets a bounded share of the event loop's time; lagging watches have a separate
-share (``server.shares``), and waiting for it does not delay the stream's other watches.
+share (``server.shares``), and waiting for it does not delay the stream's other watches. The one that is
+furthest behind goes first, so that they join up and share one pass over the log.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from functools import partial
+from heapq import heapify, heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from journal.commits import Commit
 from journal.errors import RevisionCompacted
 from journal.node.fold.watches import Watch
 from journal.rpc.call import CallFailed
-from journal.rpc.etcd.backend import LARGE_BYTES, Backend
+from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.errors import Error
-from journal.rpc.etcd.events import WatchSpec, responses
+from journal.rpc.etcd.events import Events, Response, WatchSpec
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.edge import BidiStream
 from journal.rpc.server.shares import Share
-from journal.space import Space
 from journal.types import Revision
 from journal.util.lazy import dataclass
 
@@ -35,9 +35,7 @@ PROGRESS_TICKS: Final = 5
 LEADERLESS_TICKS_MAX: Final = 3
 """Ticks without a leader after which a stream that requires one ends. An election takes less."""
 CHUNK_BYTES: Final = 256 * 1024
-"""Bytes of the log read for one watch before the next watch is served."""
-PREVIOUS_READS_MAX: Final = 32
-"""Limit on the previous values (``prev_kv``) that are read to estimate the size of a watch's next events."""
+"""Bytes of commits read for one watch before the next watch is served."""
 STEP_S: Final = 0.02
 """How long to build watch events before yielding. A time, not a count: each may need a disk read."""
 NO_WATCH: Final = -1
@@ -55,11 +53,11 @@ class _Watcher:
 class _Events(NamedTuple):
     """Watch events in progress: a ``response`` ready to send, if any, and the ``rest`` (None when done)."""
 
-    response: pb.WatchResponse | None
-    rest: Iterator[pb.WatchResponse | None] | None
+    response: Response | None
+    rest: Iterator[Response | None] | None
 
 
-def _step(rest: Iterator[pb.WatchResponse | None]) -> _Events:
+def _step(rest: Iterator[Response | None]) -> _Events:
     deadline = time.monotonic() + STEP_S
     for response in rest:
         if response is not None or time.monotonic() > deadline:
@@ -67,28 +65,11 @@ def _step(rest: Iterator[pb.WatchResponse | None]) -> _Events:
     return _Events(None, None)
 
 
-def _value_bytes(space: Space, spec: WatchSpec, commits: Iterable[Commit]) -> int:
-    """Estimate the total size of the values in a watch's events."""
-    (start, end), size = spec.span, 0
-    reads_left = PREVIOUS_READS_MAX if spec.prev_kv else 0
-    deadline = time.monotonic() + STEP_S
-    for commit in commits:
-        for change in commit.changes:
-            if start <= change.key < end:
-                size += len(change.value or b"")
-                if reads_left and size <= LARGE_BYTES and commit.revision > space.compacted:
-                    if time.monotonic() > deadline:
-                        return LARGE_BYTES + 1  # the safe guess
-                    previous = space.get(change.key, commit.revision - 1)
-                    size, reads_left = size + len(previous.value if previous else b""), reads_left - 1
-    return size
-
-
 class Watches:
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
         self.count = 0
-        self.large_chunk = asyncio.Lock()
+        self.events = Events(backend.node.space)
 
     async def serve(self, conversation: BidiStream, needs_leader: bool) -> None:
         self.backend.check_may_read(conversation.caller)
@@ -107,10 +88,12 @@ class _Stream:
         self._watchers: dict[int, _Watcher] = {}
         self._behind: dict[int, None] = {}
         """Watches that may have events, in the order in which they are served."""
-        self._catching_up: dict[int, None] = {}
-        """Watches that lag far behind, and wait in this order for the time slice of lagging readers."""
-        self._catch_up_read: asyncio.Future[_Events | int] | None = None
-        """The pending read of events for the first watch in ``_catching_up``."""
+        self._catching_up: set[int] = set()
+        """Watches that lag far behind, and use the time slice of lagging readers."""
+        self._catch_up_queue: list[tuple[int, int]] = []
+        """A heap of the next revision and the id of each of them, except the one that is being read."""
+        self._catch_up_read: tuple[int, asyncio.Future[_Events]] | None = None
+        """The id of that watch, and the pending read of its events."""
         self._next_id = 0
         self._owes_progress = False
         self._ticks = self._leaderless_ticks = 0
@@ -146,6 +129,7 @@ class _Stream:
             raise edge.stopping()
         finally:
             tick.cancel()
+            self._catch_up_queue.clear()
             edge.closing.remove_done_callback(self._wake)
             if reading is not None and not reading.cancel() and not reading.cancelled():
                 reading.exception()
@@ -187,7 +171,7 @@ class _Stream:
         watch_id = request.watch_id or self._new_id()
         compacted = view.compacted()
         after = Revision(min(max(spec.first - 1, 0), view.revision))
-        watch = self._hub.watch(spec.interest, partial(self._mark_behind, watch_id), after)
+        watch = self._hub.watch(spec.interest, partial(self._mark_behind, watch_id), after, [spec.span])
         self._watchers[watch_id] = _Watcher(spec, watch, request.progress_notify)
         self._watches.count += 1
         self._mark_behind(watch_id)
@@ -217,10 +201,13 @@ class _Stream:
     def _remove(self, watch_id: int) -> None:
         self._hub.unwatch(self._watchers.pop(watch_id).watch)
         self._behind.pop(watch_id, None)
-        if self._catch_up_read is not None and watch_id == next(iter(self._catching_up)):
-            self._catch_up_read.cancel()
+        if self._catch_up_read is not None and self._catch_up_read[0] == watch_id:
+            self._catch_up_read[1].cancel()
             self._catch_up_read = None
-        self._catching_up.pop(watch_id, None)
+        elif watch_id in self._catching_up:
+            self._catch_up_queue = [entry for entry in self._catch_up_queue if entry[1] != watch_id]
+            heapify(self._catch_up_queue)
+        self._catching_up.discard(watch_id)
         self._watches.count -= 1
 
     # -- events and progress ----------------------------------------------------------------------
@@ -233,67 +220,77 @@ class _Stream:
         """Send the next events of at most one lagging watch, and of one that is nearly up to date."""
         shares = self._edge.shares
         # This comes first: the read may have put its watch into ``_behind`` again, for later revisions.
-        if self._catch_up_read is not None and self._catch_up_read.done():
-            reading, self._catch_up_read = self._catch_up_read, None
-            del self._catching_up[watch_id := next(iter(self._catching_up))]
+        if self._catch_up_read is not None and self._catch_up_read[1].done():
+            (watch_id, reading), self._catch_up_read = self._catch_up_read, None
+            self._catching_up.remove(watch_id)
             await self._send_events(watch_id, shares.catch_up, reading)
         if self._behind:
             del self._behind[watch_id := next(iter(self._behind))]
             if (first := self._watchers[watch_id].watch.first) is not None:
                 if shares.for_reader(self._hub, first) is shares.current:
                     await self._send_events(watch_id, shares.current, self._submit(watch_id, shares.current))
-                else:
-                    self._catching_up[watch_id] = None
-        if self._catching_up and self._catch_up_read is None:
-            self._catch_up_read = self._submit(next(iter(self._catching_up)), shares.catch_up)
-            self._catch_up_read.add_done_callback(self._wake)
+                elif watch_id not in self._catching_up:
+                    self._catching_up.add(watch_id)
+                    heappush(self._catch_up_queue, (first, watch_id))
+        if self._catch_up_queue and self._catch_up_read is None:
+            _first, watch_id = heappop(self._catch_up_queue)
+            self._catch_up_read = watch_id, self._submit(watch_id, shares.catch_up)
+            self._catch_up_read[1].add_done_callback(self._wake)
 
-    def _submit(self, watch_id: int, share: Share) -> asyncio.Future[_Events | int]:
+    def _submit(self, watch_id: int, share: Share) -> asyncio.Future[_Events]:
         watcher = self._watchers[watch_id]
         assert watcher.watch.first is not None
-        skips = share is self._edge.shares.catch_up
-        return share.submit(watcher.watch.first, partial(self._read_chunk, watcher, skips=skips))
+        return share.submit(watcher.watch.first, partial(self._read_chunk, watcher, share))
 
-    def _read_chunk(self, watcher: _Watcher, *, skips: bool) -> _Events | int:
-        """Read a watch's next commits and start building events. If their values are large, rewind and return
-        their size instead: thousands of watches may wait for buffer space, and must not each hold a copy."""
-        space, spec = self._backend.node.space, watcher.spec
-        chunk = self._hub.take(watcher.watch, CHUNK_BYTES, [spec.span] if skips else ())
-        if (size := _value_bytes(space, spec, chunk.commits)) > LARGE_BYTES:
-            watcher.watch.note(chunk.first)
-            return size
-        return _step(responses(space, spec, chunk.commits))
+    def _read_chunk(self, watcher: _Watcher, share: Share) -> _Events:
+        """Read a watch's next commits and start building events."""
+        chunk = self._hub.take(watcher.watch, CHUNK_BYTES, searches=share is self._edge.shares.catch_up)
+        return self._continue(self._watches.events.responses(watcher.spec, chunk), share)
 
-    def _read_large_chunk(self, watcher: _Watcher) -> _Events:
-        chunk = self._hub.take(watcher.watch, CHUNK_BYTES)
-        return _step(responses(self._backend.node.space, watcher.spec, chunk.commits))
-
-    def _continue(self, rest: Iterator[pb.WatchResponse | None]) -> _Events:
+    def _continue(self, rest: Iterator[Response | None], share: Share) -> _Events:
         self._backend.node.check_readable()
-        return _step(rest)
+        events = _step(rest)
+        if events.response is not None:
+            share.charge_sending(events.response.size)
+        return events
 
-    async def _send_events(self, watch_id: int, share: Share, reading: asyncio.Future[_Events | int]) -> None:
+    async def _send_events(self, watch_id: int, share: Share, reading: asyncio.Future[_Events]) -> None:
         """Send the events that ``reading`` yields; cancel the watch if they are compacted or too large."""
-        watcher, node = self._watchers[watch_id], self._backend.node
+        watcher, budget = self._watchers[watch_id], self._edge.send_budget
+        connection = self._conversation.caller.address
+        is_mid_revision = False
         try:
-            events = await reading
-            if isinstance(events, int):
-                # Buffer space must be used at once, so this step cannot queue. Instead, the lock admits one
-                # per loop iteration.
-                async with self._watches.large_chunk:
-                    await asyncio.sleep(0)
-                await self._backend.await_buffer_space(events)
-                events = share.charge(partial(self._read_large_chunk, watcher))
-            while events.rest is not None:
-                if (response := events.response) is not None:
-                    response.watch_id, watcher.is_idle = watch_id, False
-                    await self._send(response)
-                events = await share.submit_first(partial(self._continue, events.rest))
+            response, rest = await reading
+            del reading
+            while rest is not None:
+                if response is not None:
+                    if not budget.admit(self, response.size):
+                        granted = budget.wait(self, connection, response.size)
+                        if not is_mid_revision:
+                            # Thousands of watches may wait here, and must not each hold their events.
+                            watcher.watch.note(response.first)
+                            response = rest = None
+                            await granted
+                            reread = partial(self._read_chunk, watcher, share)
+                            response, rest = await share.submit_first(reread)
+                            continue
+                        await granted
+                    watcher.is_idle, is_mid_revision = False, response.fragment
+                    await self._conversation.write(self._encode(watch_id, response))
+                    budget.release(self, connection)
+                response, rest = await share.submit_first(partial(self._continue, rest, share))
             watcher.watch.delivered()
         except RevisionCompacted:
-            await self._cancel(watch_id, compact_revision=node.space.compacted + 1)
+            await self._cancel(watch_id, compact_revision=self._backend.node.space.compacted + 1)
         except CallFailed as failure:
             await self._cancel(watch_id, cancel_reason=failure.text)
+        finally:
+            budget.release(self, connection)
+
+    def _encode(self, watch_id: int, response: Response) -> bytes:
+        head = pb.WatchResponse(watch_id=watch_id, fragment=response.fragment)
+        self._backend.sign(head.header, response.last)
+        return b"".join([head.SerializeToString(), *response.events])
 
     def _has_reached_start(self, watcher: _Watcher) -> bool:
         """Return whether the node has reached the watch's start, so that progress may be reported. A client

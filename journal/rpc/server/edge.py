@@ -31,6 +31,7 @@ from journal.model.witness import read_witness
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server.send_budget import BUDGET_DIVISOR, SendBudget
 from journal.rpc.server.shares import ReaderShares
 from journal.security.audit import Audit
 from journal.security.policy import Caller
@@ -158,6 +159,7 @@ class Edge:
         """Resolved when the node has stopped and all streams must end."""
         self.counters: Counters = node.counters
         self.shares = ReaderShares(self.loop)
+        self.send_budget = SendBudget(self.loop, limits.direct_stream_bytes_max // BUDGET_DIVISOR)
         self.streams = 0
         self.unsent_offers = 0
         self.unsent_bytes: Callable[[], int] = lambda: 0

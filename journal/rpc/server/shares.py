@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
+from itertools import cycle
 from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
@@ -35,22 +37,40 @@ class _Step(NamedTuple):
     result: asyncio.Future[Any]
 
 
+class Order(Enum):
+    NEAREST_FIRST = auto()
+    """A reader that missed little does not wait for many that missed much."""
+    FIRST_COME = auto()
+    """No reader starves."""
+    FURTHEST_FIRST = auto()
+    """Readers that are further behind reach the others, and from there on they share one pass."""
+
+
+CATCH_UP_ORDERS: Final = (Order.NEAREST_FIRST, Order.FURTHEST_FIRST, Order.FIRST_COME, Order.FURTHEST_FIRST)
+
+
 class Share:
     """A time slice of the event loop: runs read steps for ``slice_s``, then lets the loop poll the network.
 
     With ``pauses``, it then also waits for as long as the slice took, and so gets half of the time at most.
 
-    Slices alternate between two orders: smallest lag first, so that a reader that missed little does not
-    wait for many that missed much; and first come, first served, so that none starves.
+    Slices take turns at the ``orders`` in which they serve the waiting readers.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, slice_s: float, *, pauses: bool) -> None:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        slice_s: float,
+        *,
+        pauses: bool,
+        orders: Sequence[Order] = (Order.NEAREST_FIRST, Order.FIRST_COME),
+    ) -> None:
         self._loop = loop
         self._slice_s = slice_s
         self._pauses = pauses
         self._used_s = 0.0
         self._is_exhausted = False
-        self._is_nearest_first = False
+        self._orders = cycle(orders)
         self._waiting: OrderedDict[asyncio.Future[Any], _Step] = OrderedDict()
 
     def submit(self, position: float, work: Callable[[], T]) -> asyncio.Future[T]:
@@ -104,10 +124,11 @@ class Share:
             self._end_slice()
             return
         self._is_exhausted = False
-        self._is_nearest_first = not self._is_nearest_first
-        steps = list(self._waiting.values())
-        if self._is_nearest_first:
+        steps, order = list(self._waiting.values()), next(self._orders)
+        if order is Order.NEAREST_FIRST:
             steps.sort(key=attrgetter("position"), reverse=True)
+        elif order is Order.FURTHEST_FIRST:
+            steps.sort(key=lambda step: -inf if step.position == inf else step.position)
         for step in steps:
             if not step.result.done():
                 self._run(step)
@@ -120,7 +141,7 @@ class ReaderShares:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.current = Share(loop, CURRENT_SLICE_S, pauses=False)
-        self.catch_up = Share(loop, CATCH_UP_SLICE_S, pauses=True)
+        self.catch_up = Share(loop, CATCH_UP_SLICE_S, pauses=True, orders=CATCH_UP_ORDERS)
         self.scans = Share(loop, SCAN_SLICE_S, pauses=False)
         """The slice for scans and large Gets. Those with the fewest steps so far go first."""
 

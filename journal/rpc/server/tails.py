@@ -1,8 +1,9 @@
 """The Tail handler: read, filter, send, wait. A tail holds only a position and one message.
 
 A slow client simply causes fewer reads (``journal.node.fold.tails``). Tails that keep up all send
-the same data at the same time, so the last few encoded chunks are cached. All reading and
-encoding is done within a time slice of the loop (``shares``).
+the same data at the same time, and so do those that catch up together, so the last few encoded chunks are
+cached. All reading and encoding is done within a time slice of the loop (``shares``), and large messages are
+paced (``send_budget``).
 
 A filtered tail sleeps until a commit matches it (``journal.node.fold.watches``). Its client learns of the
 revisions in between from that message, or from a progress message, which tails send round-robin.
@@ -13,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from enum import Enum, auto
+from enum import IntEnum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -27,6 +28,7 @@ from journal.rpc.codec import pack_record
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import Edge, Writer
 from journal.types import Revision
+from journal.util.lru import LruCache
 
 if TYPE_CHECKING:
     from journal.commits import Change, Commit
@@ -46,10 +48,9 @@ SILENCE_S_MAX = 3.0
 client that receives nothing eventually considers the node dead (``ClientConfig.tail_silence_max_s``)."""
 QUEUED_SILENCE_S = 1.0
 """A tail that waits this long for read time is sent an empty message, so that no client times out."""
-BEHIND_MIN, BEHIND_READ_BYTES = 100, 32 * 1024
-"""A low-traffic tail this many revisions behind reads only its own keys' changes, this many bytes a step."""
-_ENCODED_CHUNKS_MAX = 64
-_ENCODED_BYTES_MAX = 8 * 1024 * 1024
+RUN_BYTES = 256 * 1024
+"""The commits that a tail reads at once. It shares none of its first run with tails that start elsewhere."""
+_ENCODED_BYTES_MAX, _ENCODED_RUNS_MAX = 16 * 1024 * 1024, 128
 """Size of the cache of encoded runs of commits. Large runs must fit: after a delay all tails need the same
 one, and if each encoded it again, the next delay and the next run would be larger still."""
 _REUSE_BYTES_MIN = 64 * 1024
@@ -73,7 +74,7 @@ class _Encoded(NamedTuple):
     size: int
 
 
-class _Form(Enum):
+class _Form(IntEnum):
     PACKED = auto()
     TYPED = auto()
     IN_PARTS = auto()
@@ -83,15 +84,23 @@ def _form_of(request: pb.TailRequest) -> _Form:
     return _Form.PACKED if request.packed else _Form.IN_PARTS if request.in_parts else _Form.TYPED
 
 
+class _Content(NamedTuple):
+    """The options that determine a tail's messages. Tails that agree in them share encoded runs."""
+
+    wanted: Interest
+    form: _Form
+    searches: bool
+    """See ``TailHub.take``."""
+
+
 class Tails:
     """Serves the Tail RPC, which streams commits to clients."""
 
     def __init__(self, edge: Edge, heartbeats: Heartbeats | None = None) -> None:
         self._edge = edge
         self._heartbeats = heartbeats or Heartbeats()
-        self._encoded: OrderedDict[tuple[Revision, Interest, _Form], _Encoded] = OrderedDict()
-        """Cache of encoded chunks, keyed by first revision, filter and form."""
-        self._encoded_bytes = 0
+        self._encoded: LruCache[tuple[Revision, _Content], _Encoded] = LruCache(_ENCODED_BYTES_MAX)
+        """Cache of encoded runs, by their first revision."""
         self._progress = _ProgressScheduler(edge)
         edge.closing.add_done_callback(lambda _closing: self._progress.wake_all())
 
@@ -107,6 +116,7 @@ class Tails:
         try:
             await self._run(request, wanted, writer)
         finally:
+            self._edge.send_budget.release(writer, writer.caller.address)
             self._heartbeats.older_tail_closed(older)
             hub.closed(is_quiet=request.quiet)
 
@@ -132,33 +142,16 @@ class Tails:
     ) -> None:
         """Send matching commits as they arrive, and periodic progress messages in between."""
         edge, hub, space = self._edge, self._edge.node.tails, self._edge.node.space
+        content = _Content(watch.interest, _form_of(request), request.quiet and bool(watch.interest))
         while not edge.closing.done():
             if watch.first is not None:
-                share = edge.shares.for_reader(hub, watch.first)
-                reading = share.submit(watch.first, partial(self._read, request, watch, share))
-                if not reading.done():
-                    empty = partial(self._header, waiter.sent, waiter.sent)
-                    await self._await_share(reading, empty, progress_s, writer)
                 try:
-                    read_to, pieces, _size = reading.result()
+                    await self._send_run(content, watch, waiter, progress_s, writer)
                 except RevisionCompacted:
                     if request.snapshot != pb.SNAPSHOT_MODE_IF_COMPACTED:
                         raise
                     waiter.sent = await self._snapshot(watch.interest, progress_s, writer)
                     hub.advance(watch, waiter.sent)
-                    watch.delivered()
-                    continue
-                for last, body in pieces:
-                    message = self._header(waiter.sent, last) + body
-                    self._progress.note_sent(waiter, last)
-                    await writer.write(message)
-                if not pieces and waiter.sent < read_to and waiter.has_waited:
-                    message = self._header(waiter.sent, read_to)
-                    self._progress.note_sent(waiter, read_to)
-                    await writer.write(message)
-                elif not pieces:  # nothing matched, and this may repeat for long: yield to other tasks
-                    waiter.is_due = waiter.is_due or waiter.sent < read_to
-                    await asyncio.sleep(0)
                 watch.delivered()
                 continue
             # Up to the present revision there is nothing more for this tail.
@@ -171,26 +164,75 @@ class Tails:
                 await writer.write(message)
         raise edge.stopping()
 
-    def _read(self, request: pb.TailRequest, watch: Watch, share: Share) -> _Encoded:
-        """Read and encode the next run of commits for a tail."""
-        node, first, wanted, form = self._edge.node, watch.first, watch.interest, _form_of(request)
+    async def _send_run(
+        self, content: _Content, watch: Watch, waiter: _TailWaiter, progress_s: float, writer: Writer
+    ) -> None:
+        """Send a tail's next run of commits. If it is large and must wait, only wait."""
+        edge, first = self._edge, watch.first
+        assert first is not None
+        share, budget = edge.shares.for_reader(edge.node.tails, first), edge.send_budget
+        empty = partial(self._header, waiter.sent, waiter.sent)
+        reading = share.submit(first, partial(self._read, content, watch, share))
+        if not reading.done():
+            await self._await_share(reading, empty, progress_s, writer)
+        read_to, pieces, size = reading.result()
+        if not budget.admit(writer, size):
+            del reading, pieces
+            watch.note(first)
+            await self._await_share(
+                budget.wait(writer, writer.caller.address, size), empty, progress_s, writer
+            )
+            return
+        for last, body in pieces:
+            message = self._header(waiter.sent, last) + body
+            self._progress.note_sent(waiter, last)
+            await writer.write(message)
+        budget.release(writer, writer.caller.address)
+        if not pieces and waiter.sent < read_to and waiter.has_waited:
+            message = self._header(waiter.sent, read_to)
+            self._progress.note_sent(waiter, read_to)
+            await writer.write(message)
+        elif not pieces:  # nothing matched, and this may repeat for long: yield to other tasks
+            waiter.is_due = waiter.is_due or waiter.sent < read_to
+            await asyncio.sleep(0)
+
+    def _read(self, content: _Content, watch: Watch, share: Share) -> _Encoded:
+        """Read and encode the next run of commits for a tail, unless the cache has one."""
+        node, first = self._edge.node, watch.first
         hub, bytes_max = node.tails, node.config.limits.tail_message_bytes_max
         assert first is not None
-        encoded = self._encoded.get((first, wanted, form))
-        if encoded is not None and encoded.size >= _REUSE_BYTES_MIN and first > node.space.compacted:
+        encoded = self._encoded.get((first, content))
+        is_reusable = encoded and (encoded.last == hub.revision or encoded.size >= _REUSE_BYTES_MIN)
+        if encoded and is_reusable and first > node.space.compacted:
             hub.advance(watch, encoded.last)
-        elif request.quiet and wanted and hub.revision - first > BEHIND_MIN:
-            chunk = hub.take(watch, min(bytes_max, BEHIND_READ_BYTES), wanted.ranges())
-            encoded = self._encode_once(chunk, wanted, form, bytes_max)
         else:
-            encoded = self._encode_once(hub.take(watch, bytes_max), wanted, form, bytes_max)
+            until = None if hub.is_within(first, _REUSE_BYTES_MIN) else self._next_boundary(first, content)
+            chunk = hub.take(watch, min(bytes_max, RUN_BYTES), until=until, searches=content.searches)
+            if encoded is None or encoded.last != chunk.last:
+                pieces = (
+                    list(_encode(chunk, content.wanted, content.form, bytes_max)) if chunk.commits else []
+                )
+                encoded = _Encoded(chunk.last, pieces, sum([len(piece.body) for piece in pieces]))
+                if pieces:
+                    size = max(encoded.size, _ENCODED_BYTES_MAX // _ENCODED_RUNS_MAX)
+                    self._encoded.put((first, content), encoded, size)
         share.charge_sending(encoded.size)
         return encoded
+
+    def _next_boundary(self, first: Revision, content: _Content) -> Revision | None:
+        """Return the next revision at which a large cached run ends or after which one starts. A lagging tail
+        ends its own run there, and from then on shares those of the others."""
+        boundaries = [
+            Revision(start - 1) if start > first else run.last
+            for (start, run_content), run in self._encoded.items()
+            if run.last >= first and run.size >= _REUSE_BYTES_MIN and run_content == content
+        ]
+        return min(boundaries, default=None)
 
     async def _await_share(
         self, reading: asyncio.Future[Any], empty: Callable[[], bytes], progress_s: float, writer: Writer
     ) -> None:
-        """Wait for a queued read, sending empty messages so that the client does not time out."""
+        """Wait for read time or send budget, sending empty messages so that the client does not time out."""
         timeout_s = min(progress_s, QUEUED_SILENCE_S)
         try:
             while not reading.done():
@@ -200,23 +242,6 @@ class Tails:
                     timeout_s = self._progress.timeout_s(progress_s)
         finally:
             reading.cancel()
-
-    def _encode_once(self, chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> _Encoded:
-        """Return a chunk's encoding, from the cache if it is there."""
-        if not chunk.commits:
-            return _Encoded(chunk.last, [], 0)
-        key = (chunk.first, wanted, form)
-        encoded = self._encoded.pop(key, None)
-        if encoded is not None:
-            self._encoded_bytes -= encoded.size
-        if encoded is None or encoded.last != chunk.last:
-            pieces = list(_encode(chunk, wanted, form, bytes_max))
-            encoded = _Encoded(chunk.last, pieces, sum([len(piece.body) for piece in pieces]))
-        self._encoded[key] = encoded
-        self._encoded_bytes += encoded.size
-        while len(self._encoded) > _ENCODED_CHUNKS_MAX or self._encoded_bytes > _ENCODED_BYTES_MAX:
-            self._encoded_bytes -= self._encoded.popitem(last=False)[1].size
-        return encoded
 
     async def _snapshot(self, wanted: Interest, progress_s: float, writer: Writer) -> Revision:
         """Send the matching keys at the current revision, page by page, and return that revision."""
@@ -228,17 +253,24 @@ class Tails:
             page.begin, begin = begin, False
             return self._header(revision, revision) + pb.TailMessage(snapshot=page).SerializeToString()
 
-        ranges = wanted.ranges()
+        def empty() -> bytes:  # a progress message would claim that the client is up to date
+            return message_of(pb.SnapshotPage())
+
+        ranges, budget, connection = wanted.ranges(), self._edge.send_budget, writer.caller.address
         for number, (start, end) in enumerate(ranges):
             position: bytes | None = start
             while position is not None:
                 scan = partial(self._scan, position, end, revision)
                 reading = self._edge.shares.catch_up.submit(revision, scan)
-                # Keep alive with an empty page: a progress message would claim that the client is up to date.
-                await self._await_share(reading, lambda: message_of(pb.SnapshotPage()), progress_s, writer)
-                page, position = reading.result()
-                page.end = position is None and number == len(ranges) - 1
+                await self._await_share(reading, empty, progress_s, writer)
+                page, following = reading.result()
+                if not budget.admit(writer, size := page.ByteSize()):
+                    del reading, page
+                    await self._await_share(budget.wait(writer, connection, size), empty, progress_s, writer)
+                    continue
+                page.end, position = following is None and number == len(ranges) - 1, following
                 await writer.write(message_of(page))
+                budget.release(writer, connection)
         return revision
 
     def _scan(self, start: bytes, end: bytes, revision: Revision) -> tuple[pb.SnapshotPage, bytes | None]:

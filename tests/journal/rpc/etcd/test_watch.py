@@ -12,12 +12,13 @@ import grpc
 import pytest
 import trio
 
+from journal.node.fold import tails
 from journal.offers import Delete, Offer, Put
 from journal.rpc import methods
 from journal.rpc.etcd import backend, events, watch
 from journal.rpc.pb import admin_pb2
 from journal.rpc.pb import etcd_pb2 as pb
-from journal.rpc.server import shares
+from journal.rpc.server import send_budget, shares
 from journal.rpc.server.edge import EdgeLimits
 from journal.security.policy import NOBODY
 from tests.journal.rpc.etcd.harness import on_a_node
@@ -106,7 +107,7 @@ def test_events_of_one_revision_are_split_across_responses_only_with_the_fragmen
         with node.etcd.watch(**EVERYTHING, start_revision=1, fragment=fragment) as stream:
             next(stream)
             assert [(keys_of(each := next(stream)), each.fragment) for _ in expected] == expected
-    monkeypatch.setattr(events, "RESPONSE_BYTES_MAX", 60)
+    monkeypatch.setattr(events, "RESPONSE_BYTES_MAX", 20)
     with node.etcd.watch(**EVERYTHING, start_revision=1) as stream:
         next(stream)
         assert "watch with fragment" in next(stream).cancel_reason
@@ -154,7 +155,7 @@ def test_call_that_requires_a_leader_fails_without_one(node, monkeypatch):
 
 @on_a_node(edge=EdgeLimits(direct_stream_bytes_max=4 * 2**20))
 def test_large_value_reaches_many_watches_within_the_buffer_limit(node, monkeypatch):
-    monkeypatch.setattr(backend, "BUFFER_WAIT_S", 600)
+    monkeypatch.setattr(send_budget, "STALLED_S", 600)
     with ExitStack() as stack, ThreadPoolExecutor(20) as readers:
         streams = [stack.enter_context(node.etcd.watch(key=b"a")) for _ in range(20)]
         assert all(next(stream).created for stream in streams)
@@ -173,7 +174,7 @@ def test_large_value_reaches_many_watches_within_the_buffer_limit(node, monkeypa
 
 @on_a_node(edge=EdgeLimits(direct_stream_bytes_max=4 * 2**20))
 def test_large_previous_value_reaches_many_watches_within_the_buffer_limit(node, monkeypatch):
-    monkeypatch.setattr(backend, "BUFFER_WAIT_S", 600)
+    monkeypatch.setattr(send_budget, "STALLED_S", 600)
     node.etcd.put(b"a", bytes(10**6))
     with ExitStack() as stack, ThreadPoolExecutor(20) as readers:
         streams = [stack.enter_context(node.etcd.watch(key=b"a", prev_kv=True)) for _ in range(20)]
@@ -200,12 +201,18 @@ def test_large_responses_stop_waiting_for_buffer_space_held_by_a_stalled_client(
 
 @on_a_node
 def test_commit_while_a_watch_waits_for_buffer_space_is_delivered_once(node, monkeypatch):
-    async def await_buffer_space(self, _size):
-        monkeypatch.setattr(watch, "LARGE_BYTES", 10**9)
-        await self.commit(Offer((Put(b"etcd/b", b""),)), NOBODY)
+    def wait(budget, *arguments):
+        monkeypatch.undo()
+        return asyncio.ensure_future(commit_first(budget, *arguments))
 
-    monkeypatch.setattr(watch, "LARGE_BYTES", 0)
-    monkeypatch.setattr(backend.Backend, "await_buffer_space", await_buffer_space)
+    async def commit_first(budget, *arguments):
+        await backends[0].commit(Offer((Put(b"etcd/b", b""),)), NOBODY)
+        await budget.wait(*arguments)
+
+    backends = []
+    monkeypatch.setattr(backend.Backend, "check_may_read", lambda self, _caller: backends.append(self))
+    monkeypatch.setattr(send_budget.SendBudget, "admit", lambda *_arguments: False)
+    monkeypatch.setattr(send_budget.SendBudget, "wait", wait)
     with node.etcd.watch(**EVERYTHING) as stream:
         assert next(stream).created
         node.offer(Put(b"etcd/a", b"1"))
@@ -246,20 +253,21 @@ def test_a_watch_can_be_cancelled_while_it_waits_to_catch_up(node, catch_up):
         assert ((response := next(stream)).watch_id, keys_of(response)) == (1, [b"b"])
 
 
-@pytest.mark.parametrize("large_bytes", [0, 10**6])
+@pytest.mark.parametrize("search_cost_min", [0, 10**6])
 @on_a_node
 def test_watches_from_an_old_revision_skip_commits_of_other_keys_and_miss_no_event(
-    node, monkeypatch, large_bytes
+    node, monkeypatch, search_cost_min
 ):
     monkeypatch.setattr(shares, "CURRENT_BYTES_MAX", -1)
     monkeypatch.setattr(watch, "CHUNK_BYTES", 1)
-    monkeypatch.setattr(watch, "LARGE_BYTES", large_bytes)
+    monkeypatch.setattr(tails, "NEAR_BYTES_MAX", -1)
+    monkeypatch.setattr(tails, "SEARCH_COST_MIN", search_cost_min)
     rng, keys, live = random.Random(1), [b"a", b"a\0", b"b", b"c"], set()
     expected, received = {key: [] for key in keys}, {key: [] for key in keys}
     for key in rng.choices(keys, k=40):
         live ^= {key}
         expected[key].append(node.offer(Put(b"etcd/" + key, b"1") if key in live else Delete(b"etcd/" + key)))
-    monkeypatch.setattr(node.here.node.tails, "read", read := Mock(wraps=node.here.node.tails.read))
+    monkeypatch.setattr(node.here.node.tails, "take", take := Mock(wraps=node.here.node.tails.take))
     with node.etcd.watch(key=keys[0], start_revision=1) as stream:
         for key in keys[1:]:
             stream.send(pb.WatchRequest(create_request={"key": key, "start_revision": 1}))
@@ -267,7 +275,7 @@ def test_watches_from_an_old_revision_skip_commits_of_other_keys_and_miss_no_eve
         while (response := next(stream)).watch_id != -1:
             received[keys[response.watch_id]] += [event.kv.mod_revision for event in response.events]
     assert received == expected
-    assert read.call_count <= (40 if large_bytes else 80)
+    assert take.call_count <= 40 + len(keys)
 
 
 @on_a_node
@@ -286,4 +294,4 @@ def test_watch_yields_to_the_event_loop_between_events_that_are_slow_to_read(nod
     monkeypatch.setattr(shares.Share, "charge", counted)
     with node.etcd.watch(**EVERYTHING, start_revision=revision, prev_kv=True) as stream:
         assert [len(next(stream).events) for _ in range(2)] == [0, 10]
-    assert max(reads_per_step) == 2
+    assert max(reads_per_step) == 1

@@ -73,18 +73,27 @@ async def test_slightly_lagging_reader_overtakes_far_lagging_ones(shares, clock)
     others = many_readers(shares.catch_up, clock)
     await asyncio.sleep(0)
     await read(shares.catch_up, clock, position=1)
-    assert clock.now < 0.2
+    assert clock.now < 0.3
     await others
 
 
 @on_virtual_time
-async def test_far_lagging_reader_is_not_starved(shares, clock):
-    others = many_readers(shares.catch_up, clock, position=1)
+async def test_reader_between_nearer_and_further_ones_is_not_starved(shares, clock):
+    others = asyncio.gather(*[many_readers(shares.catch_up, clock, position) for position in (-1, 1)])
     await asyncio.sleep(0)
     await read(shares.catch_up, clock, steps=1)
     served_at = clock.now
     await others
-    assert served_at < clock.now / 2
+    assert served_at < clock.now * 0.9
+
+
+@on_virtual_time
+async def test_reader_that_is_furthest_behind_gets_to_join_the_others(shares, clock):
+    others = many_readers(shares.catch_up, clock, position=1)
+    await asyncio.sleep(0)
+    await read(shares.catch_up, clock)
+    assert clock.now < 0.2
+    await others
 
 
 @on_virtual_time

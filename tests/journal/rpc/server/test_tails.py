@@ -17,12 +17,13 @@ from journal.commits import Commit
 from journal.connection import TailMessage
 from journal.errors import InvalidRequest, Overloaded, RevisionCompacted, RevisionInFuture, Unavailable
 from journal.limits import Limits
+from journal.node.fold import log_index
 from journal.offers import Delete, Offer, Put
 from journal.rpc import bridge, methods
 from journal.rpc.client.connection import TAIL_MESSAGES_AHEAD_MAX
 from journal.rpc.http2.client import STREAM_WINDOW_BYTES
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import shares, tails
+from journal.rpc.server import send_budget, shares, tails
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
 from journal.util.transports import BUILTIN
@@ -62,6 +63,19 @@ async def read_to(tail: AsyncIterator[TailMessage], last: int, *, after: int = 0
         after = message.last
         commits += message.commits
     return commits
+
+
+def spy_on_reads(patch: pytest.MonkeyPatch, here: Served, on_read=lambda: None) -> list[Revision]:
+    """Return a list that collects the first revision of each read by a tail."""
+    firsts, take = [], here.node.tails.take
+
+    def spy(watch, *arguments, **options):
+        firsts.append(watch.first)
+        on_read()
+        return take(watch, *arguments, **options)
+
+    patch.setattr(here.node.tails, "take", spy)
+    return firsts
 
 
 @guest
@@ -141,21 +155,14 @@ async def test_filtered_tail_does_not_read_non_matching_commits() -> None:
     """A node could not keep up if each of thousands of tails read every slot."""
     async with served() as here, here.connection.tail(ZERO, [b"mine"]) as tail:
         await anext(tail)
-        read: list[Revision] = []
         with pytest.MonkeyPatch.context() as patch:
-            of_hub = here.node.tails.read
-
-            def counted(after: Revision, bytes_max: int) -> Any:
-                read.append(after)
-                return of_hub(after, bytes_max)
-
-            patch.setattr(here.node.tails, "read", counted)
+            read = spy_on_reads(patch, here)
             for _ in range(20):
                 await here.put(b"others")
             last = await here.put(b"mine")
             (commit,) = await read_to(tail, last)
         assert commit.revision == last
-        assert read == [last - 1]
+        assert read == [last]
 
 
 @builtin_in_ci
@@ -267,19 +274,18 @@ async def test_long_filtered_out_backlog_reports_progress_and_yields_between_rea
     async with served(limits=Limits(tail_message_bytes_max=1000)) as here:
         for _ in range(20):
             await here.put(b"others", bytes(300))
-        of_hub, loop = here.node.tails.read, bridge.host().loop
+        loop = bridge.host().loop
         turns: list[int] = [0]
 
-        def read(after: Revision, bytes_max: int) -> Any:
+        def on_read() -> None:
             assert turns[0] == 0, "the loop has turned since the last read"
             turns[0] += 1
             loop.call_soon(turns.__setitem__, 0, 0)
-            return of_hub(after, bytes_max)
 
         for untold_s in (0.0, 60.0):
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(tails, "PROGRESS_DELAY_S", untold_s)
-                patch.setattr(here.node.tails, "read", read)
+                spy_on_reads(patch, here, on_read)
                 async with here.connection.tail(ZERO, [b"mine"], progress_interval_s=60) as tail:
                     spans: list[int] = []
                     while sum(spans) < 20:
@@ -488,15 +494,14 @@ async def test_grpcio_tail_ends_with_unavailable_when_the_server_closes() -> Non
 async def test_low_traffic_tail_skips_non_matching_history_and_gets_only_matching_commits(
     monkeypatch,
 ) -> None:
-    monkeypatch.setattr("journal.rpc.server.tails.BEHIND_MIN", -1)
+    monkeypatch.setattr("journal.node.fold.tails.NEAR_BYTES_MAX", -1)
     async with served() as here:
         for key in (b"own/1", b"other", b"other"):
             await here.put(key)
-        read, original = [], here.node.tails.read
-        monkeypatch.setattr(here.node.tails, "read", lambda *asked: read.append(asked) or original(*asked))
+        monkeypatch.setattr(log_index, "commits", decode := Mock(wraps=log_index.commits))
         quiet = {"progress_interval_s": 600, "is_quiet": True}
         async with here.connection.tail(1, [b"own/"], **quiet) as tail:
-            assert await read_to(tail, 3, after=1) == [] and not read
+            assert await read_to(tail, 3, after=1) == [] and not decode.called
             async with here.connection.tail(3, [b"own/"], progress_interval_s=600) as usual:
                 await anext(usual)
                 await here.put(b"other")
@@ -510,8 +515,6 @@ async def test_low_traffic_tail_skips_non_matching_history_and_gets_only_matchin
 @builtin_in_ci
 @guest
 async def test_resumed_low_traffic_tail_reads_only_matching_commits_and_misses_none(monkeypatch) -> None:
-    monkeypatch.setattr(tails, "BEHIND_MIN", -1)
-    monkeypatch.setattr(tails, "BEHIND_READ_BYTES", 1)
     rng, prefixes = random.Random(1), [b"a", b"c"]
     async with served() as here:
         for _ in range(80):
@@ -519,15 +522,45 @@ async def test_resumed_low_traffic_tail_reads_only_matching_commits_and_misses_n
             await here.offer(Put(b"other", b""), Put(key, b"") if rng.random() < 0.7 else Delete(key))
         async with here.connection.tail(0, prefixes) as tail:
             own = await read_to(tail, 80, after=0)
-        read, original = [], here.node.tails.read
-        monkeypatch.setattr(here.node.tails, "read", lambda *asked: read.append(asked) or original(*asked))
-        for after, changes_max in ((0, 64), (33, 64), (70, 64), (0, 5)):
-            monkeypatch.setattr("journal.node.fold.tails.SKIP_CHANGES_MAX", changes_max)
-            read.clear()
+        monkeypatch.setattr("journal.node.fold.tails.NEAR_BYTES_MAX", -1)
+        monkeypatch.setattr(log_index.LogIndex, "select", select := Mock(wraps=here.node.tails._index.select))
+        for after, cost_min in ((0, 10**6), (33, 10**6), (70, 10**6), (1, 100)):
+            monkeypatch.setattr("journal.node.fold.tails.SEARCH_COST_MIN", cost_min)
             async with here.connection.tail(after, prefixes, progress_interval_s=0.1, is_quiet=True) as tail:
                 missed = [commit for commit in own if commit.revision > after]
                 assert await read_to(tail, 80, after=after) == missed
-            assert (len(read) == len(missed)) == (changes_max == 64)
+            assert select.called == (cost_min == 100)
+
+
+@builtin_in_ci
+@guest
+async def test_tails_that_start_at_different_revisions_share_their_encoded_runs(monkeypatch) -> None:
+    monkeypatch.setattr(tails, "RUN_BYTES", 10_000)
+    monkeypatch.setattr(tails, "_REUSE_BYTES_MIN", 5_000)
+    monkeypatch.setattr(tails, "_encode", encode := Mock(wraps=tails._encode))
+    async with served() as here:
+        for _ in range(60):
+            await here.put(b"k", bytes(1_000))
+        for after in range(5):
+            async with here.connection.tail(after, []) as tail:
+                assert len(await read_to(tail, 60, after=after)) == 60 - after
+    assert sum(len(call.args[0].commits) for call in encode.call_args_list) < 60 + 5 * 10
+
+
+@builtin_in_ci
+@guest
+async def test_large_messages_wait_for_the_send_budget_and_none_is_lost(monkeypatch) -> None:
+    async def follow():
+        async with here.connection.tail(ZERO, []) as tail:
+            assert [commit.revision for commit in await read_to(tail, 3)] == [1, 2, 3]
+
+    monkeypatch.setattr(send_budget, "STALLED_S", 600)
+    async with served(edge=EdgeLimits(direct_stream_bytes_max=6 * 2**20)) as here:
+        for _ in range(3):
+            await here.put(b"k", bytes(1_400_000))
+        async with trio.open_nursery() as nursery:
+            for _ in range(12):
+                nursery.start_soon(follow)
 
 
 @builtin_in_ci
@@ -537,28 +570,26 @@ async def test_resumed_low_traffic_tail_reads_only_matching_commits_and_misses_n
 async def test_tails_read_for_at_most_one_time_slice_per_event_loop_iteration(
     monkeypatch, is_quiet, current_bytes_max
 ) -> None:
-    def read(*asked):
-        this_turn.append(asked)
+    def on_read():
+        this_turn.append(None)
         reads_per_turn.append(len(this_turn))
         bridge.host().loop.call_soon(this_turn.clear)
-        return original(*asked)
 
     async def resume():
         async with here.connection.tail(0, [b"own"], progress_interval_s=600, is_quiet=is_quiet) as tail:
             assert len(await read_to(tail, 5, after=0)) == 5
 
-    monkeypatch.setattr(tails, "BEHIND_MIN", -1)
     monkeypatch.setattr(shares, "CURRENT_BYTES_MAX", current_bytes_max)
     monkeypatch.setattr(shares, "CURRENT_SLICE_S" if current_bytes_max > 0 else "CATCH_UP_SLICE_S", 0)
     async with served(limits=Limits(tail_message_bytes_max=1)) as here, trio.open_nursery() as nursery:
         for _ in range(5):
             await here.put(b"own")
-        this_turn, reads_per_turn, original = [], [], here.node.tails.read
-        monkeypatch.setattr(here.node.tails, "read", read)
+        this_turn, reads_per_turn = [], []
+        spy_on_reads(monkeypatch, here, on_read)
         for _ in range(10):
             nursery.start_soon(resume)
     assert max(reads_per_turn) <= 2  # the end of one slice, and the start of the next
-    assert len(reads_per_turn) == 50
+    assert len(reads_per_turn) == 41  # the last run is encoded once for all
 
 
 @guest

@@ -1,0 +1,265 @@
+"""Lagging tails and watches get exactly what a lone reader of the whole log gets, and share the work."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from journal.commits import commits, interest
+from journal.errors import RevisionCompacted
+from journal.node.fold import log_index, tails
+from journal.node.fold.tails import TailHub
+from journal.offers import Delete, DeleteRange, Offer, Put
+from journal.paxos.messages import AcceptedValue
+from journal.rpc.etcd import events, keys
+from journal.rpc.etcd.events import Events, WatchSpec
+from journal.rpc.etcd.view import fill
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.storage.log import LogStore
+from journal.types import Ballot
+from tests.journal.space.world import LIMITS, World, batch, entry
+
+KEYS = [b"etcd/" + key for key in (b"a", b"a\0", b"a/1", b"a/2", b"b", b"b/1", b"c", b"rare")] + [b"other"]
+WEIGHTS = [4, 2, 4, 4, 2, 2, 1, 0.2, 8]
+
+
+class Journal:
+    """A key space with its ``TailHub``, and the plain list of all commits to compare with."""
+
+    def __init__(self, recent_bytes: int = 0) -> None:
+        self.world, self.commits = World(log_reach_bytes=1 << 20), []
+        self._limits = replace(LIMITS, tail_recent_bytes_max=recent_bytes)
+        self.restart()
+
+    def restart(self) -> None:
+        self.world.flush()
+        self.world.crash()
+        self.space = self.world.space
+        self.hub = TailHub(self.space, LogStore(self.world.storage, LIMITS), self._limits)
+        self.events = Events(self.space)
+
+    def offer(self, *offers: Offer) -> None:
+        folded = self.world.fold(value := entry(batch(*offers)))
+        self.commits += commits(folded.slot, value, folded.outcome)
+        self.hub.publish(AcceptedValue(folded.slot, Ballot.ZERO, value), folded)
+
+    def flush(self) -> None:
+        self.world.flush()
+        self.hub.flushed(self.space.applied)
+
+    def watch(self, prefixes=(), exact=(), after=0):
+        return self.hub.watch(interest(prefixes, exact), lambda: None, after)
+
+    def catch_up(self, watches, *, searches=False) -> tuple[list[list[int]], int]:
+        """Serve ``watches`` round-robin; return the revisions that each got, and the number of steps."""
+        revisions, steps = [[] for _ in watches], 0
+        while any(watch.first is not None for watch in watches):
+            for watch, received in zip(watches, revisions, strict=True):
+                if watch.first is not None:
+                    chunk = self.hub.take(watch, 1 << 18, searches=searches)
+                    received += [commit.revision for commit in watch.interest.of(chunk.commits)]
+                    steps += 1
+        return revisions, steps
+
+
+def random_offer(rng: random.Random) -> Offer:
+    def mutation():
+        key, kind = rng.choices(KEYS, WEIGHTS)[0], rng.random()
+        if kind < 0.05:
+            return DeleteRange(key, key + b"\xff")
+        return Delete(key) if kind < 0.3 else Put(key, rng.randbytes(rng.choice([0, 3, 200])))
+
+    expect = ((b"absent", 1),) if rng.random() < 0.1 else ()
+    return Offer(tuple(mutation() for _ in range(rng.choice([1, 1, 2, 5]))), expect=expect)
+
+
+class Tail:
+    """A filtered tail, which checks each chunk against the plain list of commits."""
+
+    def __init__(self, journal: Journal, rng: random.Random, after: int) -> None:
+        self.journal, self.position = journal, after
+        prefixes = rng.sample([b"etcd/a/", b"etcd/b", b"o", b"none"], rng.randrange(3))
+        self.watch = journal.watch(prefixes, rng.sample(KEYS, rng.randrange(3)), after)
+
+    def step(self, rng: random.Random) -> None:
+        until = rng.choice([None, None, self.watch.first + rng.randrange(9)])
+        chunk = self.journal.hub.take(self.watch, rng.choice([1, 500, 10**6]), until=until)
+        if chunk.last >= chunk.first and rng.random() < 0.1:
+            self.watch.note(chunk.first)
+        else:
+            self.check(chunk.commits, chunk.last)
+
+    def check(self, received, last: int) -> None:
+        matching = self.watch.interest.of
+        assert matching(received) == matching(self.journal.commits[self.position : last])
+        self.position = last
+
+
+class EtcdWatch:
+    """An etcd watch, which checks its events against reads of the key space."""
+
+    def __init__(self, journal: Journal, rng: random.Random, after: int) -> None:
+        self.journal, self.position = journal, after
+        span = keys.span(
+            *rng.choice([(b"a", b""), (b"rare", b""), (b"a", b"b"), (b"a/", b"c"), (b"a", b"\0")])
+        )
+        puts, deletes = rng.choice([(True, True), (True, True), (True, False), (False, True)])
+        self.spec = WatchSpec(span, after + 1, puts, deletes, rng.random() < 0.5, fragment=False)
+        self.watch = journal.hub.watch(self.spec.interest, lambda: None, after, [span])
+
+    def step(self, rng: random.Random) -> None:
+        chunk = self.journal.hub.take(self.watch, rng.choice([1, 500, 10**6]), searches=rng.random() < 0.9)
+        for response in filter(None, self.journal.events.responses(self.spec, chunk)):
+            if rng.random() < 0.1:  # as when it has to wait for the send budget
+                self.watch.note(response.first)
+                return
+            self.check(pb.WatchResponse.FromString(b"".join(response.events)).events, response.last)
+        self.check([], chunk.last)
+
+    def check(self, received, last: int) -> None:
+        space, spec, expected = self.journal.space, self.spec, []
+        for commit in self.journal.commits[max(self.position, space.compacted) : last]:
+            for key, value, _lease in commit.changes:
+                if spec.span[0] <= key < spec.span[1] and (spec.deletes if value is None else spec.puts):
+                    before, record = space.get(key, commit.revision - 1), space.get(key, commit.revision)
+                    event = pb.WatchResponse().events.add()
+                    event.kv.key, event.kv.mod_revision = keys.outside(key), commit.revision
+                    event.type = event.PUT if record else event.DELETE
+                    for message, content in ((event.kv, record), (event.prev_kv, spec.prev_kv and before)):
+                        if content:
+                            fill(message, key, content)
+                    expected += [event] * bool(before or record)
+        assert list(received) == expected
+        self.position = last
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(8), *[pytest.param(n, marks=pytest.mark.long) for n in range(8, 60)]]
+)
+def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch, seed) -> None:
+    rng = random.Random(seed)
+    for module, name, values in (
+        (tails, "NEAR_BYTES_MAX", [-1, 500]),
+        (tails, "SEARCH_COST_MIN", [0, 256, 10**6, 10**6]),
+        (tails, "SEARCH_STEP_COST", [0, 1000]),
+        (tails, "LOG_READ_SLOTS", [1, 3, 128]),
+        (log_index, "STEP_WORK_MAX", [1, 60, 6000]),
+        (log_index, "STRETCHES_BYTES_MAX", [0, 5000, 10**6]),
+        (log_index, "DECODED_BYTES_MAX", [0, 5000, 10**6]),
+        (log_index, "LEAD_BYTES_MAX", [0, 10**6]),
+        (events, "ENCODED_BYTES_MAX", [0, 3000, 10**6]),
+        (events, "MESSAGE_BYTES", [1, 10**6]),
+    ):
+        monkeypatch.setattr(module, name, rng.choice(values))
+    journal, readers = Journal(rng.choice([0, 2000, 10**6])), []
+
+    def write() -> None:
+        journal.offer(*[random_offer(rng) for _ in range(rng.choice([1, 1, 6]))])
+        if rng.random() < 0.5:
+            journal.flush()
+
+    def step(reader) -> None:
+        try:
+            reader.step(rng)
+        except RevisionCompacted:
+            assert reader.position < journal.space.compacted
+            journal.hub.unwatch(reader.watch)
+            readers.remove(reader)
+
+    for _ in range(40):
+        write()
+    if seed % 2:
+        journal.restart()
+    for turn in range(400):
+        space, pending = journal.space, [reader for reader in readers if reader.watch.first is not None]
+        if turn == 150 and seed % 3 == 0:
+            journal.world.compact(rng.randrange(space.revision // 2))
+            journal.world.compact_all(50)
+            journal.world.trim_step(100)
+            journal.flush()
+        elif (action := rng.random()) < 0.06:
+            after = rng.choice([space.compacted, rng.randint(space.compacted, space.revision)])
+            readers.append(rng.choice([Tail, EtcdWatch])(journal, rng, after))
+        elif action < 0.12:
+            write()
+        elif pending:
+            step(rng.choice(pending))
+    while pending := [reader for reader in readers if reader.watch.first is not None]:
+        step(pending[0])
+    for reader in readers:
+        reader.check([], journal.space.revision)
+    assert not journal.hub._lagging
+
+
+@pytest.fixture
+def decode(monkeypatch) -> Mock:
+    """Counts the slots that are decoded for tails."""
+    monkeypatch.setattr(log_index, "commits", spy := Mock(wraps=commits))
+    return spy
+
+
+def restarted(slots: int, keys_of) -> Journal:
+    journal = Journal()
+    for slot in range(slots):
+        journal.offer(*[Offer((Put(key, b"value"),)) for key in keys_of(slot)])
+    journal.restart()
+    return journal
+
+
+@pytest.mark.parametrize("searches", [False, True])
+def test_crowd_with_busy_keys_decodes_each_slot_once_even_if_the_log_exceeds_the_caches(
+    monkeypatch, decode, searches
+) -> None:
+    monkeypatch.setattr(log_index, "STEP_WORK_MAX", 1)
+    monkeypatch.setattr(log_index, "STRETCHES_BYTES_MAX", 30_000)
+    monkeypatch.setattr(log_index, "DECODED_BYTES_MAX", 100_000)
+    monkeypatch.setattr(log_index, "LEAD_BYTES_MAX", 100_000 // 3)
+    names = [b"key/%d" % number for number in range(30)]
+    journal = restarted(40, lambda _slot: names)
+    revisions, _steps = journal.catch_up([journal.watch(exact=[key]) for key in names], searches=searches)
+    assert revisions == [list(range(first, 1201, 30)) for first in range(1, 31)]
+    assert decode.call_count == 40
+
+
+def test_tails_that_arrive_one_after_another_skip_the_indexed_log_in_one_step(monkeypatch, decode) -> None:
+    monkeypatch.setattr(log_index, "STEP_WORK_MAX", 100)
+    monkeypatch.setattr(log_index, "DECODED_BYTES_MAX", 0)
+    journal = restarted(200, lambda slot: [b"%d/key" % slot])
+    assert journal.catch_up([journal.watch([b"none"])])[1] > 10, "a step decodes a bounded part of the log"
+    decode.reset_mock()
+    for slot in range(50, 70):
+        assert journal.catch_up([journal.watch([b"%d/" % slot], after=slot - 50)]) == ([[slot + 1]], 1)
+    assert decode.call_count == 20
+
+
+@pytest.mark.parametrize("wanted", [{"exact": [b"own/100"]}, {"prefixes": [b"own/"]}])
+def test_watch_of_quiet_keys_decodes_only_their_slots_after_a_restart(decode, wanted) -> None:
+    journal = restarted(200, lambda slot: [b"own/100" if slot % 50 == 9 else b"other"])
+    assert journal.catch_up([journal.watch(**wanted, after=10)], searches=True) == ([[60, 110, 160]], 1)
+    assert decode.call_count == 3
+
+
+def test_crowd_does_not_scan_a_large_range_once_for_each_watch(monkeypatch) -> None:
+    monkeypatch.setattr(tails, "SEARCH_COST_MIN", 0)
+    journal = restarted(20, lambda slot: [b"%d/%d" % (slot > 3, 100 * slot + key) for key in range(100)])
+    monkeypatch.setattr(log_index.LogIndex, "covers", lambda *_arguments: False)
+    monkeypatch.setattr(journal.space.versions, "rows", rows := Mock(wraps=journal.space.versions.rows))
+    journal.catch_up([journal.watch([b"0/"], after=400) for _ in range(20)], searches=True)
+    assert rows.call_count < 20 * 400 / 16 / 2
+
+
+@pytest.mark.parametrize("prev_kv", [False, True])
+def test_old_versions_are_looked_up_once_for_each_key_and_events_are_built_once(monkeypatch, prev_kv) -> None:
+    journal = restarted(30, lambda _slot: [b"etcd/a", b"etcd/b"])
+    spec = WatchSpec(keys.ALL, 5, puts=True, deletes=True, prev_kv=prev_kv, fragment=False)
+    monkeypatch.setattr(journal.space, "get", get := Mock(wraps=journal.space.get))
+    for _ in range(3):
+        watch, count = journal.hub.watch(spec.interest, lambda: None, 4), 0
+        while watch.first is not None:
+            responses = filter(None, journal.events.responses(spec, journal.hub.take(watch, 1)))
+            count += sum(len(response.events) for response in responses)
+        assert count == 56
+    assert get.call_count == 2
