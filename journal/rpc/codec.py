@@ -24,35 +24,23 @@ def pack_typed_batch(batch: pb.Batch, revision: int) -> bytes:
     Raises ``OfferInvalid`` for a mutation, number or member without a kind. Everything else is
     validated later, on the packed form.
     """
-    packed: bytes = msgpack.packb(
-        [
-            batch.client,
-            batch.acked,
-            batch.base or revision,
-            [
-                [
-                    offer.sequence,
-                    offer.label,
-                    offer.at,
-                    list(offer.reads),
-                    [[item.start, item.end] for item in offer.ranges],
-                    [[item.key, item.revision] for item in offer.expect],
-                    [
-                        _mutation(mutation, f"offers[{index}].mutations[{number}]")
-                        for number, mutation in enumerate(offer.mutations)
-                    ],
-                ]
-                for index, offer in enumerate(batch.offers)
-            ],
-        ]
-    )
+    raw_offers = []
+    for offer in batch.offers[:]:  # a slice is quicker than protobuf's iterator, which ends with an exception
+        mutations: list[Any] = []
+        for mutation in offer.mutations[:]:
+            mutations.append(_mutation(mutation, f"offers[{len(raw_offers)}].mutations[{len(mutations)}]"))
+        ranges = [(item.start, item.end) for item in offer.ranges] if offer.ranges else ()
+        expect = [(item.key, item.revision) for item in offer.expect] if offer.expect else ()
+        raw_offers.append((offer.sequence, offer.label, offer.at, offer.reads[:], ranges, expect, mutations))
+    packed: bytes = msgpack.packb((batch.client, batch.acked, batch.base or revision, raw_offers))
     return packed
 
 
 def _mutation(mutation: pb.Mutation, where: str) -> list[Any]:
     match mutation.WhichOneof("kind"):
         case "put":
-            return [offers.PUT, mutation.put.key, mutation.put.value, mutation.put.lease]
+            put = mutation.put
+            return [offers.PUT, put.key, put.value, put.lease]
         case "delete":
             return [offers.DELETE, mutation.delete.key]
         case "delete_range":

@@ -114,8 +114,13 @@ class Submissions:
         history = self._edge.node.history
         if answer.packed:
             return pb.SubmitResult(id=answer.id, packed=pack_verdicts(verdicts), history=history)
-        typed = pb.Verdicts(verdicts=[pack_verdict(verdict) for verdict in verdicts])
-        return pb.SubmitResult(id=answer.id, verdicts=typed, history=history)
+        typed = pb.SubmitResult(id=answer.id, history=history)
+        for verdict in verdicts:  # filled in place, since nested constructors copy
+            if isinstance(verdict, int):
+                typed.verdicts.verdicts.add(accepted=verdict)
+            else:
+                typed.verdicts.verdicts.append(pack_verdict(verdict))
+        return typed
 
     def _with_values(self, verdicts: list[Verdict]) -> list[Verdict]:
         """Add the keys' current values to rejection receipts, up to a total size limit."""
