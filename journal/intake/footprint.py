@@ -180,7 +180,7 @@ def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, l
         and scanned - live <= FOLD_SCAN_RECORDS_MAX
         and footprint.check(limits)
     ):
-        rows, position = space.versions.rows(position, end, ROWS_TOGETHER)
+        rows, position = space.versions.rows(position, end, ROWS_TOGETHER, since=space.revision)
         before = footprint.bytes
         for key, record in rows:
             if record[VERSION]:

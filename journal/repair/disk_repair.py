@@ -7,6 +7,7 @@ by ``Scrub``, which slowly rereads everything. The response depends on the recor
 * An unfolded log value, a slot's ballot and checksum, or one copy of a duplicated record: rewritten locally.
 * A key space record: the whole key space is distrusted. ``failure`` stops the node, which restarts and
   rebuilds the key space from its log (``rebuild``) or fetches a snapshot.
+* A record of the index of live keys: the index is discarded, and rebuilt in the background.
 * The node's identity, or both records of an accepted value: the node stops and must be replaced.
 """
 
@@ -23,6 +24,7 @@ from journal.ports import Log
 from journal.repair.log import LogRepair
 from journal.repair.scrub import Scrub
 from journal.space.slots import Slots
+from journal.space.versions import Versions
 from journal.storage import Storage, View, Write
 from journal.storage.log import LogStore
 from journal.storage.records import (
@@ -33,6 +35,7 @@ from journal.storage.records import (
     MEMBERSHIP_COPY,
     PROMISED,
     PROMISED_COPY,
+    SPANS,
     STARTS,
     number_of,
 )
@@ -58,6 +61,8 @@ class Space(Protocol):
     def applied(self) -> Slot: ...
     @property
     def slots(self) -> Slots: ...
+    @property
+    def versions(self) -> Versions: ...
 
 
 class DiskRepair:
@@ -145,6 +150,10 @@ class DiskRepair:
                 error, "it is dropped: old copies may go unnoticed until the peers report it again"
             )
             return [(key, None)]
+        if family == SPANS:
+            self._log_damage(error, "the index of live keys is rebuilt")
+            space.versions.live.discard([key])
+            return []
         if self.failure is None:
             self.found += 1
             self.failure = error

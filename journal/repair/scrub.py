@@ -12,6 +12,7 @@ the state            the outcome of the applied slot, and the number of recent s
 an older version     the key's current version (a tombstone is deleted with the versions it ended)
 a slot's page        the current version of each key in it
 a current version    the older version that it replaced, unless that is compacted
+a current version    its entry in the index of live keys, if its span is listed
 a lease binding      its key
 a recent slot        the keys that it changed
 ===================  ==========================================================================
@@ -34,7 +35,8 @@ import msgpack
 from journal.commits import outcome_head
 from journal.errors import RecordDamaged
 from journal.space.older import first_page, unpack_page
-from journal.space.record import MODIFIED, ORDINAL, decode
+from journal.space.record import MODIFIED, ORDINAL, decode, parse
+from journal.space.spans import StoredIndex
 from journal.space.unstored import missing_pages
 from journal.storage import Storage, View
 from journal.storage.log import trimmed_slot
@@ -83,6 +85,7 @@ class Scrub:
         """Verify the next records in the storage snapshot ``view``. May run in another thread."""
         errors: list[RecordDamaged] = []
         size = count = 0
+        index = StoredIndex(view)
         for key, value in islice(view.iterate(self._cursor, None), records_max):
             self._cursor = key + b"\0"
             count += 1
@@ -93,6 +96,8 @@ class Scrub:
             try:
                 payload = verify_checksum(key, value)
                 errors.extend(missing_records(view, key, value, payload))
+                if key[:1] == CURRENT:
+                    errors.extend(index.errors(key[1:], parse(payload)))
             except RecordDamaged as error:
                 if error.key == key:  # any other corrupt record is reported when the scan reaches it
                     errors.append(error)

@@ -8,8 +8,8 @@ The checks, and what each detects:
   record. This detects a substituted entry or outcome, even one with a valid checksum.
 * Replay: if the log starts at slot 1, folding it again must produce identical records. This detects a record
   that was lost, added or never written.
-* References: missing or orphaned older versions, mismatches between keys and leases, and missing log records
-  at or below the applied slot.
+* References: missing or orphaned older versions, mismatches between keys and leases, live keys that the index
+  does not list, and missing log records at or below the applied slot.
 
 It only reads. A data directory must not be in use.
 """
@@ -33,6 +33,7 @@ from journal.space import Space
 from journal.space.older import unpack_page
 from journal.space.record import BOUND_TO, MODIFIED, ORDINAL, VERSION, Stored, decode, parse
 from journal.space.slots import CHAIN_START
+from journal.space.spans import StoredIndex
 from journal.space.unstored import present, settled_state
 from journal.storage import Storage, records
 from journal.storage.identity import read_identity
@@ -64,6 +65,7 @@ NAMES = {
     records.ENDED: "history in the log",
     records.OUTCOME: "outcome",
     records.RECENT: "recent keys",
+    records.SPANS: "index of live keys",
     records.SESSION: "session",
     records.LEASE: "lease",
     records.BINDING: "binding",
@@ -350,11 +352,14 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         return
     referenced: dict[tuple[bytes, int], int] = {}  # (key, end revision) -> the expected ordinal
     bound: dict[bytes, int] = {}
+    index = StoredIndex(storage)
     for key, raw in _present(storage, report):
         record = _decoded(report, key, raw)
         if record is None:
             continue
         _note_predecessor(referenced, key[1:], record, state)
+        for error in index.errors(key[1:], record):
+            report.find(f"{_describe_key(error.key)}: {str(error).partition(': ')[2]}")
         if record[MODIFIED] > state.revision:
             report.find(
                 f"{_describe_key(key)}: it was modified at revision {record[MODIFIED]}, after the state's"

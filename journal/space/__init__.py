@@ -4,7 +4,7 @@
 * ``attempt``, ``conditions``, ``mutations``: deciding one offer. ``plain``: the fast path for simple puts.
 * ``versions``, ``record``: versioned keys. ``older``, ``unstored``: versions that are read from the log.
 * ``slots``, ``sessions``, ``leases``, ``recent``: the other state that deterministic decisions depend on.
-* ``scan``: paginated range reads.
+* ``scan``: paginated range reads. ``live``, ``spans``: the index with which they skip deleted keys.
 """
 
 from journal.commits import Change, Commit, commits

@@ -159,16 +159,17 @@ class Space:
         self.reader = reader
         self._cache_records_max, self._cache_bytes_max = cache_records_max, cache_bytes_max
         self._log_reach_bytes, self._late_bytes = log_reach_bytes, late_bytes
+        self._recent = RecentKeys()
         self.versions = Versions(
             reader,
             cache_records_max=cache_records_max,
             cache_bytes_max=cache_bytes_max,
             late_bytes=late_bytes,
             place_of=self.slots.place_of,
+            recent=self._recent,
         )
         self._sessions = Sessions()
         self.lease_table = LeaseTable()
-        self._recent = RecentKeys()
         self._is_broken = False
         self.conditions = Conditions(self.versions, self._recent)
         self.changed = ChangedKeys()
@@ -225,13 +226,17 @@ class Space:
             self.lease_table.restore_lease(number_of(key), payload)
         for key, _payload in _family(reader, BINDING):
             self.lease_table.restore_binding(key)
-        self._recent = RecentKeys(state.recent_floor)
+        self._recent.floor = state.recent_floor
+        indexed = self.versions.live.restore(reader, state)
+        unindexed: set[bytes] = set()
         for key, payload in _family(reader, RECENT):
             last, *keys = msgpack.unpackb(payload)
             dropped = self._recent.add(number_of(key), last, keys, len(payload))
             assert not dropped, "the records of recent keys are bounded when they are made"
             self._recent.free_up_to(self.compacted)
-        self.conditions = Conditions(self.versions, self._recent)
+            if last > indexed:
+                unindexed.update(keys)
+        self.versions.catch_up_index(sorted(unindexed))
         self.slots.restore()
 
     # -- the fold -----------------------------------------------------------------
@@ -315,6 +320,8 @@ class Space:
         writes.append((key, with_checksum(key, outcome)))
         if view is not self:
             yield len(body) // (8 * VALUE_BYTES)
+        if changed:
+            yield from self.versions.live.fold(changed, before)
         floor = self.slots.floor(self._log_reach_bytes)
         changes = SlotChanges(slot, revision, changed, superseded, outcome)
         yield from self.versions.commit(
@@ -324,6 +331,7 @@ class Space:
         if changed:
             dropped = self._recent.add(slot, revision, list(changed), len(payload))
             writes.extend((number_key(RECENT, old), None) for old in dropped)
+        writes += self.versions.live.folded(revision, len(changed), len(entry))
         if isinstance(view, Overlay):
             view.lease_table.finish()
             self.changed = view.changed
@@ -498,7 +506,8 @@ class Space:
                 lease = self.leases.get(mutation[1])
                 work += OPERATION * (len(lease.keys) if lease is not None else 0)
             elif mutation[0] == DELETE_RANGE:
-                rows, _rest = self.versions.rows(mutation[1], mutation[2], work_max // OPERATION)
+                start, end = mutation[1:]
+                rows, _rest = self.versions.rows(start, end, work_max // OPERATION, since=self.compacted)
                 work += OPERATION * len(rows)
             elif mutation[0] in STATE_DEPENDENT:
                 work += len(self.versions.current(mutation[1])[PAYLOAD]) // VALUE_BYTES
@@ -601,10 +610,18 @@ class Space:
         limit_bytes: int,
         *,
         keys_only: bool = False,
+        visits_deleted: bool = False,
     ) -> tuple[Page, bytes | None]:
-        """Like ``scan``, but return a ``Page``, which holds keys, metadata and values in separate arrays."""
+        """Like ``scan``, but return a ``Page``, which holds keys, metadata and values in separate arrays.
+
+        With ``visits_deleted``, no tombstone that counts towards ``FOLD_SCAN_RECORDS_MAX`` is skipped, so the
+        page's range has at most ``4 * limit_keys + 1000`` of them.
+        """
+        at = self._readable(at)
+        since = self.compacted if visits_deleted else at
+        self.versions.trim()
         return read_page(
-            self.versions, start, end, self._readable(at), limit_keys, limit_bytes, keys_only=keys_only
+            self.versions, start, end, at, limit_keys, limit_bytes, keys_only=keys_only, since=since
         )
 
     def _readable(self, at: int | None) -> int:
@@ -632,12 +649,25 @@ class Space:
         assert not self._is_broken, "a slot is being folded"
         if settles and self.versions.unstored.has_unsettled(self.compacted):
             return [*self.versions.settle_step(self.compacted, max_records), self._state()]
-        return self.versions.compact_step(self.compacted, max_records)
+        live = self.versions.live
+        writes = self.index_step() if live.is_worn and self.is_compacting else []
+        return writes if live.is_worn else writes + self.versions.compact_step(self.compacted, max_records)
 
     @property
     def is_compacting(self) -> bool:
         """True while ``compact_step`` has history left to delete."""
         return self.versions.is_compacting(self.compacted)
+
+    def index_step(self) -> list[Write]:
+        """Do some background work for the index of live keys. Store the result like ``compact_step``'s."""
+        assert not self._is_broken, "a slot is being folded"
+        self.versions.index_step()
+        return self.versions.live.writes(self.revision) if self.applied else []
+
+    @property
+    def is_indexing(self) -> bool:
+        """True while ``index_step`` has work left."""
+        return self.versions.is_indexing
 
 
 def _without(repeated: set[int], decided: list[T]) -> list[T]:

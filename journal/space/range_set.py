@@ -6,6 +6,7 @@ One offer can contain hundreds of overlapping ranges. Tracking them lets each ke
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
 from typing import Final
 
 from journal.limits import KEY_BYTES_MAX
@@ -46,8 +47,8 @@ class RangeSet:
         bounds[low:high] = ([] if low % 2 else [start]) + ([] if high % 2 else [end])
 
 
-def between(keys: list[bytes], start: bytes, end: bytes, keys_max: int | None = None) -> list[bytes]:
+def between(keys: Sequence[bytes], start: bytes, end: bytes, keys_max: int | None = None) -> list[bytes]:
     """Return those of the sorted ``keys`` that are in the range, or the first ``keys_max`` of them."""
     low = bisect_left(keys, start)
     high = bisect_left(keys, end) if end else len(keys)
-    return keys[low : high if keys_max is None else min(high, low + keys_max)]
+    return list(keys[low : high if keys_max is None else min(high, low + keys_max)])

@@ -18,7 +18,7 @@ from array import array
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator
-from itertools import takewhile
+from itertools import chain, takewhile
 
 from journal.limits import FOLD_RECENT_BYTES_MAX
 from journal.space.range_set import between
@@ -65,6 +65,7 @@ class RecentKeys:
         self._first = 0  # the numbers before this index belong to evicted slots
         self._bytes = 0
         self._runs: deque[_Run] = deque()  # oldest first
+        self._freed = 0
 
     def add(self, slot: Slot, last: int, keys: list[bytes], size: int) -> list[Slot]:
         """Note that ``slot`` changed ``keys`` (``size`` bytes packed) and ended at revision ``last``. Return
@@ -89,9 +90,19 @@ class RecentKeys:
 
     def free_up_to(self, revision: int) -> None:
         """Free the keys that changed up to ``revision``. No later query may ask about an older revision."""
+        self._freed = max(self._freed, revision)
         runs = self._runs
         while runs and runs[0].last <= revision:
             runs.popleft()
+
+    def covers(self, at: int) -> bool:
+        """Return whether this node still has all keys that changed after revision ``at``."""
+        return at >= self.floor and at >= self._freed
+
+    def keys_after(self, at: int, start: bytes, end: bytes, keys_max: int) -> list[bytes]:
+        """Return keys of the range, unsorted. Up to the ``keys_max``-th lowest of them, they include all that
+        changed after revision ``at``. The index must cover ``at``."""
+        return [key for run in self._runs_after(at) for key in between(run.keys, start, end, keys_max)]
 
     def changed_after(
         self, at: int, start: bytes, end: bytes, modified: Callable[[bytes], int]
@@ -99,16 +110,9 @@ class RecentKeys:
         """Return the range's lowest key that was modified after revision ``at``, or None. The index must
         cover ``at``. ``modified`` returns a key's last modification revision."""
         assert at >= self.floor, (at, self.floor)
-        runs = self._runs
-        if len(runs) > RUNS_UNMERGED and runs[-RUNS_UNMERGED].last > at:
-            self._merge()
-            runs = self._runs
         lowest: bytes | None = None
         examined = 0
-        for run in reversed(runs):
-            if run.last <= at:
-                break
-            run.sort()
+        for run in self._runs_after(at):
             keys = run.keys
             stop = bisect_left(keys, end) if end else len(keys)
             for index in range(bisect_left(keys, start), stop):
@@ -130,16 +134,38 @@ class RecentKeys:
         runs = list(takewhile(lambda run: run.last > at, reversed(self._runs)))
         return (run.between(start, end) for run in runs)
 
-    def _merge(self) -> None:
-        """Merge the sorted key lists until each is at least twice as long as the next newer one."""
-        merged: deque[_Run] = deque()
-        for run in self._runs:
+    def _runs_after(self, at: int) -> list[_Run]:
+        """Return the sorted runs that have the keys changed after revision ``at``, newest first."""
+        runs = list(takewhile(lambda run: run.last > at, reversed(self._runs)))
+        for run in runs:
             run.sort()
-            merged.append(run)
-            while len(merged) > 1 and len(merged[-2].keys) < 2 * len(merged[-1].keys):
-                newer = merged.pop()
-                keys = merged[-1].keys + newer.keys
-                keys.sort()  # two sorted halves: timsort merges them in one pass
-                merged[-1] = _Run(newer.last, list(dict.fromkeys(keys)))
-                merged[-1].is_sorted = True
-        self._runs = merged
+        if len(runs) >= RUNS_UNMERGED:
+            for _ in runs:
+                self._runs.pop()
+            runs = _merged(runs)
+            self._runs.extend(reversed(runs))
+        return runs
+
+
+def _merged(runs: list[_Run]) -> list[_Run]:
+    """Merge sorted ``runs``, newest first, but none beyond the size of all newer ones together.
+
+    So their sizes grow geometrically, and a search that needs part of a run examines at most twice the keys
+    that changed since its revision, however many came and went before.
+    """
+    groups: list[list[_Run]] = []
+    newer = size = 0
+    for run in runs:
+        if not groups or size + len(run.keys) > newer:
+            groups.append([])
+            newer, size = newer + size, 0
+        groups[-1].append(run)
+        size += len(run.keys)
+    merged = []
+    for first, *older in groups:
+        if older:
+            keys = sorted(chain(first.keys, *(run.keys for run in older)))  # timsort merges the sorted parts
+            first = _Run(first.last, list(dict.fromkeys(keys)))
+            first.is_sorted = True
+        merged.append(first)
+    return merged

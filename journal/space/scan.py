@@ -1,7 +1,8 @@
 """Paginated range reads in columnar form (``journal.pages``), merging storage with newer records. PURE.
 
 ``plain.scan`` copies the stored records that are visible at the revision straight into the columns. The few
-others, which storage has in an outdated or a too recent version, are then looked up one by one.
+others, which storage has in an outdated or a too recent version, are then looked up one by one. So are all
+keys where many were deleted, which the index of live keys lists (``live``).
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable
 
 from journal.pages import NUMBERS_BYTES, Page
 from journal.space import plain
-from journal.space.record import PAYLOAD, VERSION, Stored, value_of
+from journal.space.record import MODIFIED, ORDINAL, PAYLOAD, VERSION, Stored, value_of
 from journal.space.versions import Versions
 
 
@@ -24,11 +25,13 @@ def read_page(
     limit_bytes: int,
     *,
     keys_only: bool = False,
+    since: int | None = None,
 ) -> tuple[Page, bytes | None]:
     """Return a page of the range as of revision ``at``, which must be readable, and the next page's key.
 
     With ``keys_only``, all values are empty, and none is read from the log. Stored values still count
-    towards ``limit_bytes``, which thus bounds the work.
+    towards ``limit_bytes``, which thus bounds the work. Keys deleted up to revision ``since``, by default
+    ``at``, may be skipped without counting as work.
     """
     page = Page()
     following: bytes | None = start
@@ -36,9 +39,14 @@ def read_page(
     keys_max, keys_min = limit_keys, 16
     while following is not None and len(page) < limit_keys and rows_left > 0:
         rows = _Rows(keys_only)
-        rows.read(versions, following, end, at, min(keys_max, rows_left), rows_left, limit_bytes)
-        following = rows.following
-        rows_left -= rows.count
+        keys_max = min(keys_max, rows_left)
+        listed, next_part = versions.live.next_part(following, end, at if since is None else since, keys_max)
+        if listed is None:
+            rows.read(versions, following, next_part or end, at, keys_max, rows_left, limit_bytes)
+        else:
+            rows.look_up(versions, listed, at, limit_bytes)
+        following = rows.following or next_part
+        rows_left -= max(1, rows.count)
         more = Page(rows.keys, rows.numbers, rows.values, rows.size)
         if more.size() > limit_bytes:
             fitting = more.fitting(limit_bytes)
@@ -111,6 +119,31 @@ class _Rows:
             record = step_back(key, newer.get(key) or versions.current(key), at)
             changed_bytes += self._replace(key, record)
             self.count += key not in newer
+
+    def look_up(self, versions: Versions, keys: list[bytes], at: int, bytes_max: int) -> None:
+        """Read ``keys`` from the cache or one by one, until ``bytes_max`` is passed."""
+        cached, load, keys_only = versions.young.get, versions.load, self._keys_only
+        step_back = versions.head_at if keys_only else versions.at
+        present, heads, values = self.keys, [], self.values
+        size = count = 0
+        for key in keys:
+            if size > bytes_max:
+                self.following = key
+                break
+            count += 1
+            record = cached(key) or load(key)
+            if record[MODIFIED] > at:
+                record = step_back(key, record, at)
+            if record[VERSION]:
+                payload = record[PAYLOAD]
+                value = payload[NUMBERS_BYTES + 8 * record[ORDINAL].bit_count() :]  # as ``value_of``
+                size += len(key) + len(value)
+                present.append(key)
+                heads.append(payload[:NUMBERS_BYTES])
+                values.append(b"" if keys_only else value)
+        self.numbers += b"".join(heads)
+        self.count, self.stored_bytes, self.hit_byte_limit = count, size, size > bytes_max
+        self.size = sum(map(len, present)) if keys_only else size
 
     def _replace(self, key: bytes, record: Stored) -> int:
         """Make ``record`` the version of ``key`` in this batch; return the bytes that it takes there."""

@@ -27,14 +27,17 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from heapq import merge
 from itertools import islice
 from typing import Final
 
 from journal.errors import RecordDamaged
 from journal.space import plain
+from journal.space.live import LiveKeys
 from journal.space.older import OlderVersions, Page, PlaceOf, first_page
 from journal.space.range_set import between
+from journal.space.recent import RecentKeys
 from journal.space.record import (
     ABSENT,
     BOUND_TO,
@@ -50,26 +53,22 @@ from journal.space.record import (
     unpack_trail,
     value_of,
 )
+from journal.space.spans import LAST_FENCE
 from journal.space.unstored import DeferredWrites, UnsettledSlot
 from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
 from journal.storage.checksum import crc32
-from journal.storage.records import (
-    CHECKSUM,
-    CURRENT,
-    HISTORY,
-    NUMBER,
-    SWEPT,
-    family_end,
-    verify_checksum,
-    with_checksum,
-)
+from journal.storage.records import CHECKSUM, CURRENT, HISTORY, NUMBER, SWEPT, verify_checksum, with_checksum
 from journal.storage.state import State
 from journal.types import Revision, Slot
 from journal.versions import Record as Record
 
 CACHED_PER_SLOT_MAX: Final = 16_384
 """Limit on the new records that an incrementally folded slot copies to the cache, as that cannot pause."""
+WARM_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Limit on the memory of the records that are read into the cache after a start (``index_step``)."""
+WARM_STEP_KEYS: Final = 32
+RECORD_OVERHEAD_BYTES: Final = 350
 
 Superseded = tuple[bytes, int, Stored]
 """(key, the revision that overwrote or deleted the record, the record)."""
@@ -136,6 +135,7 @@ class Versions:
         cache_bytes_max: int,
         late_bytes: int,
         place_of: PlaceOf,
+        recent: RecentKeys | None = None,
     ) -> None:
         self._place_of = place_of
         self._read_from(reader)
@@ -151,6 +151,9 @@ class Versions:
         self._unflushed: deque[SlotChanges] = deque()
         self._uncached: deque[SlotChanges] = deque()  # the oldest of those; their records may be uncached
         self.unstored = DeferredWrites(late_bytes)
+        self.live = LiveKeys(partial(self._rows, extra=()), recent or RecentKeys())
+        self._cold: Iterator[bytes] | None = None  # the listed keys that ``index_step`` has yet to read
+        self._warm_bytes = 0
         self._flushed_revision = 0
         self._cursor = HISTORY  # compaction has removed all history before it
 
@@ -202,20 +205,29 @@ class Versions:
         return record
 
     def rows(
-        self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = ()
+        self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = (), since: int = 0
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
-        """Return up to ``rows_max`` (key, current record) pairs of the range in order, with tombstones, and
-        the key to continue from (None at the end). ``extra``: sorted keys that may be only in the cache."""
-        rows = list(islice(self._rows(start, end, rows_max, extra), rows_max))
-        return rows, rows[-1][0] + b"\0" if len(rows) == rows_max else None
+        """Return up to ``rows_max`` (key, current record) pairs of the range in order, and the next key
+        (None at the end). They include the tombstones after revision ``since``, and maybe older ones.
+        ``extra``: sorted keys that may be only in the cache."""
+        rows: list[tuple[bytes, Stored]] = []
+        position: bytes | None = start
+        while position is not None and len(rows) < rows_max:
+            start, left = position, rows_max - len(rows)
+            keys, position = self.live.next_part(start, end, since, left)
+            others = between(extra, start, position or end)
+            if keys is None:
+                rows += islice(self._rows(start, position or end, left, others), left)
+            else:
+                rows += [(key, self.current(key)) for key in sorted({*keys, *others})[:left]]
+        return rows, rows[-1][0] + b"\0" if rows and len(rows) == rows_max else None
 
     def _rows(
         self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes]
     ) -> Iterator[tuple[bytes, Stored]]:
         overlay = merge(*(slot.keys_in(start, end, rows_max) for slot in self._unflushed), extra)
-        stop = CURRENT + end if end else family_end(CURRENT)
         changed = next(overlay, None)
-        for stored_key, raw in self._reader.iterate(CURRENT + start, stop):
+        for stored_key, raw in self.stored(start, end):
             key = stored_key[1:]
             while changed is not None and changed < key:
                 yield changed, self.current(changed)
@@ -232,7 +244,7 @@ class Versions:
     def stored(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the range's raw (storage key, checksummed record) pairs. ``outdated_keys`` lists the keys for
         which they may be outdated."""
-        return self._reader.iterate(CURRENT + start, CURRENT + end if end else family_end(CURRENT))
+        return self._reader.iterate(CURRENT + start, CURRENT + end if end else LAST_FENCE)
 
     def outdated_keys(self, start: bytes, end: bytes, stored: Iterable[bytes]) -> set[bytes]:
         """Return the keys of the range whose record in storage may be outdated or missing. ``stored`` lists
@@ -240,6 +252,29 @@ class Versions:
         outdated_keys = {key for slot in self._unflushed for key in slot.keys_in(start, end)}
         unstored = self.unstored.records
         return outdated_keys.union(unstored.keys() & stored) if unstored else outdated_keys
+
+    # -- the index of live keys -------------------------------------------------
+
+    def catch_up_index(self, keys: Iterable[bytes]) -> None:
+        """Bring the restored index up to date with ``keys``, which changed after it was stored."""
+        self.live.catch_up({key: self._peek(key) for key in keys})
+        self._cold = self.live.listed()
+
+    @property
+    def is_indexing(self) -> bool:
+        return self.live.is_worn or self._cold is not None
+
+    def index_step(self) -> None:
+        """Survey part of a worn span. If there is none, read some listed keys into the cache, once after a
+        start: a lookup in storage costs ten times as much as one in the cache, or as an iterator's step."""
+        if self.live.is_worn:
+            self.live.survey()
+        elif self._cold is not None:
+            sizes = [len(self.current(key)[PAYLOAD]) for key in islice(self._cold, WARM_STEP_KEYS)]
+            self._warm_bytes += sum(sizes) + RECORD_OVERHEAD_BYTES * len(sizes)
+            if not sizes or self._warm_bytes >= WARM_BYTES_MAX:
+                self._cold = None
+        self.trim()
 
     # -- older versions ---------------------------------------------------------
 

@@ -25,6 +25,7 @@ family     rest of the key             contents
 ``o``      slot                        outcome: the fold's verdicts for an entry
 ``h``      last revision of a slot     versions superseded in that slot, with values in the log (``older``)
 ``m``      slot                        the keys that a recent slot changed
+``r``      ``:``, a span's first key   the index of live keys, which is derived (``space.live``)
 ``s``      client, slot, batch         verdicts kept for exactly-once deduplication
 ``l``      lease                       a lease
 ``b``      lease, key                  a key bound to a lease
@@ -78,6 +79,7 @@ BINDING: Final = b"b"
 SWEPT: Final = b"w"
 SPACE_FAMILIES: Final = (STATE, CURRENT, HISTORY, ENDED, OUTCOME, RECENT, SESSION, LEASE, BINDING, SWEPT)
 """The key prefixes of all records that the fold writes, except memberships. The log can rebuild them."""
+SPANS: Final = b"r"
 TRIMMED: Final = b"t"
 STAGED: Final = b"x"
 TRANSFER: Final = b"y"

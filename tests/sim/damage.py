@@ -28,6 +28,7 @@ from journal.storage.records import (
     PROMISED_COPY,
     RECENT,
     SESSION,
+    SPANS,
     STAGED,
     STATE,
     TRANSFER,
@@ -53,7 +54,7 @@ detect the loss of both (``journal.storage.log``)."""
 FAMILIES = (
     *((ACCEPTED, IDENTIFIER) * 4),
     *((PROMISED, PROMISED_COPY, MEMBERSHIP, MEMBERSHIP_COPY) * 2),
-    *((STATE, CURRENT, HISTORY, ENDED, OUTCOME, RECENT, SESSION, LEASE, BINDING)),
+    *((STATE, CURRENT, HISTORY, ENDED, OUTCOME, RECENT, SESSION, LEASE, BINDING, SPANS)),
     *((IDENTITY, PEER, TRIMMED, STAGED, TRANSFER)),
 )
 

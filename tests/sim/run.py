@@ -13,8 +13,10 @@ from typing import Any
 
 import trio
 
+import journal.space.live
 import journal.space.recent
 import journal.space.sessions
+import journal.space.spans
 from journal.client import ClientConfig, Journal, OfferRejected, OfferUnknown, connect
 from journal.connection import LOCAL, Connection
 from journal.connection_local import LocalConnection
@@ -93,6 +95,10 @@ def _format(options: Options) -> Iterator[None]:
         (journal.space.sessions, "FOLD_SESSIONS_MAX", options.sessions),
         (journal.space.sessions, "FOLD_SESSION_IDLE_REVISIONS_MAX", options.session_idle_revisions),
         (journal.space.recent, "FOLD_RECENT_BYTES_MAX", options.recent_bytes),
+        # Not drawn with the options, which would change the run of every seed.
+        (journal.space.spans, "SPAN_KEYS", (1, 2, 4, 16)[options.seed % 4]),
+        (journal.space.live, "SURVEY_ROWS_MAX", (3, 20, 100)[options.seed % 3]),
+        (journal.space.live, "REPLAY_KEYS_MAX", (0, 10, 50, 200, 8_192)[options.seed % 5]),
     ]
     was = [(module, name, getattr(module, name)) for module, name, _value in constants]
     try:

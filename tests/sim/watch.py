@@ -25,6 +25,7 @@ from journal.paxos.membership import Membership
 from journal.paxos.messages import Accept, Accepted, Envelope, Promise
 from journal.recipes import Held
 from journal.space import Folded
+from journal.space.range_set import between
 from journal.space.work import Steps
 from journal.storage.records import ACCEPTED, PROMISED, number_key
 from journal.types import Ballot, NodeId, Revision, Slot
@@ -34,6 +35,7 @@ from tests.sim.scenario_options import scenarios_of
 from tests.sim.turns import TurnBudgetChecker, congest, set_small_budgets
 
 if TYPE_CHECKING:
+    from journal.node import Node
     from tests.sim.host import Life
     from tests.sim.world import World
 
@@ -58,6 +60,8 @@ class Watch:
         self.ids: dict[tuple[bytes, int], int] = {}
         """At which revision each offer id was applied."""
         self.applied = 0
+        self.live_keys: set[bytes] = set()
+        """The keys that exist after the last of ``commits``."""
         self.memberships: list[tuple[int, Membership]] = []
         """Pairs of (first slot in effect, membership) from the folded entries, oldest first."""
         self.leases: dict[int, Lease] = {}
@@ -274,6 +278,8 @@ class Watch:
                 return
             self._record(commit)
             self.commits.append(commit)
+            for change in commit.changes:
+                (self.live_keys.discard if change.value is None else self.live_keys.add)(change.key)
             self.times.append(world.now)
             if commit.client:
                 earlier = self.ids.setdefault((commit.client, commit.sequence), commit.revision)
@@ -350,6 +356,15 @@ class Watch:
                 )
                 return
 
+    def _check_index(self, node: Node) -> None:
+        """Check that a node that has folded everything lists exactly the live keys of its listed spans."""
+        if node.space.revision != len(self.commits) or node.space._is_broken:
+            return
+        keys = sorted(self.live_keys)
+        for span in node.space.versions.live._spans:
+            if span.keys is not None and span.keys != between(keys, span.start, span.end):
+                self._world.violate("the index lists the live keys", f"node {node.config.node}: {span}")
+
     # -- memory ---------------------------------------------------------------------------------
 
     def measure(self) -> None:
@@ -362,6 +377,7 @@ class Watch:
                 self._world.violate(
                     "no correct node is taken for a wrong one", f"node {host.number}: {node.disowned}"
                 )
+            self._check_index(node)
             limits, core = node.config.limits, node.parts.core
             ahead = node.config.paxos.accept_ahead_slots_max
             log, reach = core._acceptor.log, core.chosen + ahead

@@ -36,6 +36,9 @@ that the log can be trimmed. Under load that waits: most values are overwritten 
 COMPACT_TURN_S = 0.001
 """Time budget per tick for deleting compacted records. Deletion thus takes at most 4% of the loop's time, and
 removes up to 40,000 records a second on an otherwise idle machine."""
+INDEX_STEPS_PER_TURN = 100
+INDEX_TURN_S = 0.01
+"""Time budget per tick for the index of live keys. It is larger, because reads are slow meanwhile."""
 
 
 class Maintenance:
@@ -66,7 +69,7 @@ class Maintenance:
         self._disk = env.disk
         self._compactor = history
         self._disk_space = disk_space
-        self._reclaimer = None if env.disk is None else Reclaimer(env, env.disk, disk_space, writer)
+        self._reclaimer = None if env.disk is None else Reclaimer(env, env.disk, disk_space, writer, space)
         self._is_due = trio.Event()
         self._logged_at_survey = 0
         self._is_trimming = False
@@ -154,7 +157,9 @@ class Maintenance:
             return
         if self._writer.space_writes and self._writer.batches == self._deleted_at_batch:
             return  # the previous deletions have not been submitted to the disk yet
-        self._deleted_at_batch, began = self._writer.batches, self._clock.now()
+        self._deleted_at_batch = self._writer.batches
+        self._index(now)
+        began = self._clock.now()
         for _ in range(COMPACT_STEPS_PER_TURN):
             removed = self._space.compact_step(COMPACT_RECORDS_PER_STEP, settles=is_quiet)
             self._writer.space(removed, now)
@@ -164,10 +169,18 @@ class Maintenance:
         self._writer.space(trimmed, now)
         self._is_trimming = bool(trimmed)
 
+    def _index(self, now: float) -> None:
+        began = self._clock.now()
+        for _ in range(INDEX_STEPS_PER_TURN):
+            if not self._space.is_indexing or self._clock.now() - began > INDEX_TURN_S:
+                break
+            self._writer.space(self._space.index_step(), now)
+
     @property
     def is_compacting(self) -> bool:
-        """True while compacted history or unneeded log entries are still being deleted."""
-        return (self._is_trimming or self._space.is_compacting) and not self._writer.is_holding_back
+        """True while compacted history or unneeded log entries are being deleted, or live keys indexed."""
+        has_work = self._is_trimming or self._space.is_compacting or self._space.is_indexing
+        return has_work and not self._writer.is_holding_back
 
     def _trim_step(self) -> list[Write]:
         """Return deletions for a few log slots that are folded, stored, compacted and not kept for peers."""

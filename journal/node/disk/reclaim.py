@@ -19,6 +19,7 @@ from journal.node.disk.capacity import DiskSpace, DiskUsage
 from journal.node.disk.writer import Writer
 from journal.snapshots.fetch import Phase, read_transfer
 from journal.snapshots.install import has_room_to_install, removals, replaced_ranges
+from journal.space import Space
 from journal.storage import Storage
 from journal.storage.records import CURRENT, RECENT, SESSION, STAGED, family_end
 from journal.storage.usage import Disk, Range, split
@@ -52,8 +53,11 @@ def is_overwritten_due(moved_bytes: int, current_bytes: int, *, is_quiet: bool, 
 
 
 class Reclaimer:
-    def __init__(self, env: Environment, disk: Disk, disk_space: DiskSpace, writer: Writer) -> None:
+    def __init__(
+        self, env: Environment, disk: Disk, disk_space: DiskSpace, writer: Writer, space: Space
+    ) -> None:
         self._disk = disk
+        self._space = space
         self._disk_space = disk_space
         self._writer = writer
         self._log = env.log
@@ -99,7 +103,8 @@ class Reclaimer:
         is_low, replaced = self._disk_space.is_low, self._writer.replaced_bytes
         since = replaced - self._replaced_bytes
         cleared = self._disk_space.snapshots_cleared
-        if cleared == self._cleared and (self._has_merged_all or not is_low):
+        index = self._space.versions.live
+        if cleared == self._cleared and not index.needs_merge and (self._has_merged_all or not is_low):
             if since < MIB:
                 return True
             current = await trio.to_thread.run_sync(self._bytes_in, OVERWRITTEN[:1])
@@ -110,6 +115,7 @@ class Reclaimer:
         if not await self._merge(OVERWRITTEN, is_empty=False):
             return False
         self._replaced_bytes, self._cleared, self._has_merged_all = replaced, cleared, True
+        index.needs_merge = False
         return True
 
     def _bytes_in(self, ranges: Iterable[Range]) -> int:

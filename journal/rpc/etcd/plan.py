@@ -181,7 +181,7 @@ class Plan:
             return
         if self._splits:  # the fold's limits are per mutation, and the offer is still atomic
             count = pages = 0
-            for part in self._view.parts(span):
+            for part in self._view.parts(span, visits_deleted=True):
                 self._count_deleted(len(part.rows))
                 count, pages = count + len(part.rows), pages + 1
                 if count >= FOLD_DELETE_RANGE_KEYS_MAX // 2 or pages >= _PIECE_PAGES_MAX:

@@ -40,9 +40,11 @@ class View(NamedTuple):
     def get(self, key: bytes) -> Record | None:
         return self.space.get(key, self.revision)
 
-    def parts(self, span: keys.Span, *, keys_only: bool = False, keys_wanted: int = 0) -> Iterator[Part]:
+    def parts(
+        self, span: keys.Span, *, keys_only: bool = False, keys_wanted: int = 0, visits_deleted: bool = False
+    ) -> Iterator[Part]:
         """Yield the rows of ``span``, with empty values if ``keys_only``. A part ends after ``keys_wanted``
-        rows in all, so that a caller who stops there has read no more."""
+        rows in all, so that a caller who stops there has read no more. See ``Space.page`` for the options."""
         start, end = span
         if keys.is_single(span):
             record = self.get(start)
@@ -52,7 +54,13 @@ class View(NamedTuple):
         while start < end:
             limit = keys_wanted if 0 < keys_wanted < PAGE_KEYS else PAGE_KEYS
             page, following = self.space.page(
-                start, end, self.revision, limit, PAGE_BYTES, keys_only=keys_only
+                start,
+                end,
+                self.revision,
+                limit,
+                PAGE_BYTES,
+                keys_only=keys_only,
+                visits_deleted=visits_deleted,
             )
             # A page that ends early has passed many bytes or many deleted keys.
             work = STEP_KEYS if following and len(page) < limit else 4 + len(page) + page.size() // 1024

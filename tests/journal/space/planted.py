@@ -28,7 +28,7 @@ from journal.commits import OUTCOME_HEAD
 from journal.entries import KIND_COMPACTION, kind_of, unpack_compaction
 from journal.errors import RecordDamaged, RevisionCompacted
 from journal.offers import EXPIRED, PUT, Reason, Rejected
-from journal.space import Space, plain
+from journal.space import Space, plain, recent
 from journal.space.attempt import Attempt
 from journal.space.conditions import ChangedKeys, Conditions, reject_revision
 from journal.space.leases import LeaseOverlay, LeaseTable
@@ -249,24 +249,22 @@ def change_index_ignores_the_end_of_the_range(patch: pytest.MonkeyPatch) -> None
 
 @bug_with(merging=True)
 def change_index_leaves_merged_keys_unsorted(patch: pytest.MonkeyPatch) -> None:
-    @wrap(patch, RecentKeys, "_merge")
-    def merge(original: Any, self: RecentKeys) -> None:
-        original(self)
-        for run in self._runs:
+    @wrap(patch, recent, "_merged")
+    def merged(original: Any, runs: Any) -> Any:
+        runs = original(runs)
+        for run in runs:
             run.keys = run.keys[::-1]
+        return runs
 
 
 @bug_with(merging=True)
 def change_index_gives_merged_keys_the_older_revision(patch: pytest.MonkeyPatch) -> None:
-    @wrap(patch, RecentKeys, "_merge")
-    def merge(original: Any, self: RecentKeys) -> None:
-        ends = iter([run.last for run in self._runs])
-        original(self)
-        for run in self._runs:
-            newest = run.last
-            run.last = end = next(ends)
-            while end != newest:
-                end = next(ends)
+    @wrap(patch, recent, "_merged")
+    def merged(original: Any, runs: Any) -> Any:
+        ends, runs = [run.last for run in runs], original(runs)
+        for run, older in zip(runs, [*(run.last for run in runs[1:]), 0], strict=True):
+            run.last = min(end for end in ends if end > older)
+        return runs
 
 
 @bug_with(short_memory=True)

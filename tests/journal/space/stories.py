@@ -48,9 +48,10 @@ from journal.offers import (
 from journal.snapshots.records import history
 from journal.space import Space
 from journal.space.record import decode
+from journal.space.spans import is_fence
 from journal.space.unstored import present
 from journal.storage import Storage, Write
-from journal.storage.records import CURRENT, ENDED, HISTORY, NUMBER, STATE
+from journal.storage.records import CURRENT, ENDED, HISTORY, NUMBER, SPANS, STATE
 from journal.types import Revision, Slot
 from tests.journal.space.twin import Twin
 from tests.journal.space.world import LIMITS, World, entry
@@ -357,7 +358,7 @@ class Play:
         """Check that after compaction completes, storage holds exactly the readable records."""
         twin, storage = self.twin, self.rough.storage
         expected = {key for key in KEYS if key in twin.keys or twin.modified.get(key, 0) > twin.compacted}
-        assert {key[1:] for key, _value in storage.iterate(b"k", b"l")} == expected
+        assert {key[1:] for key, _value in storage.iterate(b"k", b"l") if not is_fence(key)} == expected
         for key, _value in storage.iterate(b"v", b"w"):
             assert int.from_bytes(key[1:9], "big") > twin.compacted
         slots = self.rough.space.slots
@@ -434,7 +435,7 @@ def compare_record(space: Space, twin: Twin, key: bytes, at: int | None) -> None
 
 
 def without_versions(writes: Sequence[Write]) -> list[Write]:
-    return [write for write in writes if write[0][:1] not in (CURRENT, HISTORY, ENDED, STATE)]
+    return [write for write in writes if write[0][:1] not in (CURRENT, HISTORY, ENDED, SPANS, STATE)]
 
 
 def seen(storage: Storage, compacted: int) -> list[Write]:

@@ -151,7 +151,7 @@ def test_compaction_deletes_the_versions_superseded_up_to_its_revision() -> None
         family: len(list(world.storage.iterate(family, bytes([family[0] + 1])))) for family in (b"v", b"k")
     }
     # Revisions 31 to 60 remain: ten versions of the hot key ended in them, ten keys were deleted.
-    assert left == {b"v": 20, b"k": 11}
+    assert left == {b"v": 20, b"k": 11 + 1}  # and the fence after all keys
     assert [world.space.get(b"hot", Revision(at)) for at in (30, 58)] == [
         Record(Revision(1), Revision(28), 10, 0, b"9"),
         Record(Revision(1), Revision(58), 20, 0, b"19"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,13 +14,13 @@ from journal.errors import RecordDamaged
 from journal.limits import Limits
 from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Mutation, Offer, Put, SetAdd
 from journal.paxos.membership import Member, Membership
-from journal.space import Space
+from journal.space import Folded, Space
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.log import LogStore
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision, Slot
 from tests.harness.sets import long
-from tests.journal.space.world import World, batch, entry
+from tests.journal.space.world import World, batch, entry, is_of_index
 
 MAP = b"\x82\xa3cpu\x04\xa5ports\x90"  # {"cpu": 4, "ports": []}
 
@@ -120,6 +121,11 @@ def everything(space: Space) -> list[object]:
     return state
 
 
+def without_index(folded: Folded) -> Folded:
+    """The index of live keys is local to a node: when it is stored depends on restarts."""
+    return replace(folded, writes=[write for write in folded.writes if not is_of_index(write[0])])
+
+
 @pytest.mark.parametrize("slots", [30, long(80)])
 async def test_leveldb_and_memory_storage_give_the_same_state(slots: int, tmp_path: Path) -> None:
     """Fold the same history over memory and over a LevelDB that is repeatedly reopened."""
@@ -130,7 +136,7 @@ async def test_leveldb_and_memory_storage_give_the_same_state(slots: int, tmp_pa
     rng = random.Random(5)
     for number, value in enumerate(history(11, slots), 1):
         folded = space.fold(Slot(number), value)
-        assert folded == reference.fold(value)
+        assert without_index(folded) == without_index(reference.fold(value))
         reference.flush()
         await storage.write(folded.writes, sync=False)
         space.flushed(folded.slot)

@@ -12,9 +12,11 @@ from journal.offers import Offer, Verdict, offer_to_raw, pack_batch, pack_offer
 from journal.paxos.effects import Effects
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
+from journal.space.spans import is_fence
 from journal.storage import Write
 from journal.storage.log import LogStore
 from journal.storage.memory import MemoryStorage
+from journal.storage.records import SPANS
 from journal.types import Ballot, NodeId, Revision, Slot
 
 LIMITS = Limits()
@@ -28,6 +30,11 @@ def batch(*offers: Offer, client: bytes = b"", first: int = 0, acked: int = 0, b
 
 def entry(*batches: bytes, time_ms: int = 1_700_000_000_000) -> bytes:
     return pack_offers(time_ms, batches)
+
+
+def is_of_index(key: bytes) -> bool:
+    """Return whether a storage key belongs to the index of live keys."""
+    return key[:1] == SPANS or is_fence(key)
 
 
 @dataclass

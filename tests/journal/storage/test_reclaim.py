@@ -16,6 +16,7 @@ from journal.errors import StorageFailed
 from journal.node.disk.capacity import DiskUsage
 from journal.node.disk.full_disks import EMERGENCY_FRACTION
 from journal.node.disk.reclaim import Reclaimer
+from journal.space import MISSING, Space
 from journal.storage.ballast import Ballast
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import CURRENT, family_end
@@ -81,9 +82,21 @@ async def test_busy_leader_reclaims_deleted_keys_while_a_peer_lacks_disk_space_f
     await reclaim_until(storage, lambda: garbage() < MIB, is_quiet=False, replaced_bytes=garbage())
 
 
-async def reclaim_until(storage, holds, *, is_quiet, replaced_bytes=0):
+async def test_keys_are_merged_once_if_the_index_of_live_keys_cannot_know_their_deletion_markers(storage):
+    for value in (os.urandom(10_000), None):
+        storage.write_now([(CURRENT + key, value) for key in KEYS], sync=False)
+        if value:
+            storage.reclaim(b"a", b"z", is_empty=False)
+    garbage = partial(storage.bytes_in, CURRENT, family_end(CURRENT))
+    assert garbage() > MIB
+    await reclaim_until(storage, lambda: garbage() < MIB, is_quiet=False, needs_merge=True)
+
+
+async def reclaim_until(storage, holds, *, is_quiet, replaced_bytes=0, needs_merge=False):
     room = Mock(surveyed=DiskUsage(), is_low=False, snapshots_cleared=0, has_resting_peer=True)
-    reclaimer = Reclaimer(Mock(), storage, room, Mock(replaced_bytes=replaced_bytes))
+    space = Space(MISSING)
+    space.versions.live.needs_merge = needs_merge
+    reclaimer = Reclaimer(Mock(), storage, room, Mock(replaced_bytes=replaced_bytes), space)
     reclaimer.surveyed(is_quiet=is_quiet)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reclaimer.run)

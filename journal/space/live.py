@@ -1,0 +1,288 @@
+"""The index of live keys, with which a range is read without passing its deleted keys. PURE.
+
+An iterator pays for every key that was deleted in its range: for the tombstone until compaction removes it,
+and then for LevelDB's deletion marker. So where deletions are common, a *span* of the key space lists its
+live keys (``spans``), and reads look those up one by one. Elsewhere nothing is listed: creating a key costs
+the index nothing, and reads iterate. A read of the recent past adds the keys that changed since (``recent``).
+
+The index is derived and local to a node. It is in no snapshot, and no result depends on it.
+
+**Fences.** LevelDB's iterator goes on to the next record, however many markers lie between, before it notices
+the end of its range. So a listed span that follows a plain one begins with a *fence*, a tombstone that stays.
+Another follows the last key, because the next family is that of the leases.
+
+**Recovery.** Spans that are cut or joined are stored at once. A span whose keys have changed is stored later,
+so that one write covers many changes. The header names the revision up to which all stored spans are
+*settled*, and a starting node looks up the keys that changed after it, which ``recent`` stores anyway. That
+also covers slots folded by a release without this index. If it is not possible, or the index is missing or
+damaged, all keys become one plain span, which is surveyed in the background. That is the migration: it can be
+interrupted at any point, and until it ends reads are only slower.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Final
+
+from journal.errors import RecordDamaged
+from journal.space import spans
+from journal.space.range_set import between
+from journal.space.recent import RecentKeys
+from journal.space.record import CREATED, PAYLOAD, VERSION, Stored
+from journal.space.spans import Header, Row, Span
+from journal.space.work import ROWS_TOGETHER, Steps
+from journal.storage import Reader, Write
+from journal.storage.records import SPANS, family_end, with_checksum
+from journal.storage.state import State
+
+LISTED_BYTES_MAX: Final = 128 * 1024 * 1024
+"""The memory for listed keys. Beyond it no further span is listed, unless it has no live key."""
+REPLAY_KEYS_MAX: Final = 8_192
+"""The changed keys after which a span is stored, and so the keys that a starting node looks up."""
+REPLAY_KEY_BYTES: Final = 2_048
+"""This many bytes of log count as one more changed key, because looking up a key reads its value."""
+SURVEY_ROWS_MAX: Final = 1_024
+SURVEY_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The records (``SURVEY_ROWS_MAX``), and their bytes, that one step of a survey reads."""
+SURVEY_ROWS_PER_DELETION: Final = 4
+"""A slot surveys this many records for each key that it deletes, so that surveys keep up with any load."""
+
+ReadRows = Callable[[bytes, bytes, int], Iterator[Row]]
+"""Yields the first records of a range (start, end, how many at most), with all tombstones."""
+
+
+class LiveKeys:
+    """The spans that cover the key space, kept current as slots are folded."""
+
+    def __init__(self, read_rows: ReadRows, recent: RecentKeys) -> None:
+        """Create the index of an empty key space."""
+        self.needs_merge = False
+        """True if LevelDB should compact all keys once (``Header``). Whoever has it do so resets this."""
+        self._read_rows = read_rows
+        self._recent = recent
+        self._spans: list[Span] = []
+        self._starts: list[bytes] = []
+        self._listed_spans = self._listed_bytes = 0
+        self._worn: OrderedDict[Span, None] = OrderedDict()
+        self._leaving: list[bytes] = []
+        """The keys that a half-folded slot creates or deletes, sorted. Reads must still see the latter."""
+        self._changes = 0
+        """The keys changed so far, the unit of ``REPLAY_KEYS_MAX``."""
+        self._unsaved: OrderedDict[Span, tuple[int, int]] = OrderedDict()
+        """The spans that differ from their records, each with (``_changes``, revision) before it did."""
+        self._settled = 0, 0
+        """(``_changes``, revision) up to which the stored header says that all spans are stored."""
+        self._due: dict[bytes, Span | bytes | None] = {spans.LAST_FENCE: spans.FENCE_PAYLOAD}
+        """What the next batch stores, by storage key: a span, a fence, or None to delete either."""
+        self._replace(0, 0, [Span(b"", b"")])
+
+    # -- reads ----------------------------------------------------------------------
+
+    def next_part(
+        self, start: bytes, end: bytes, since: int, keys_max: int
+    ) -> tuple[list[bytes] | None, bytes | None]:
+        """Return (the keys of the first part of a range, the start of the next part or None).
+
+        The keys are sorted, at most ``keys_max``, and include all that are live or were deleted after
+        revision ``since``. They are None if that part must be read from storage.
+        """
+        if not self._listed_spans:
+            return None, None
+        first = bisect_right(self._starts, start) - 1
+        knows_deletions = self._recent.covers(since)
+        keys: list[bytes] = []
+        has_deletions, is_listed = False, None
+        following: bytes | None = None
+        for span in self._spans[first : first + 2 + 2 * keys_max // spans.SPAN_KEYS]:
+            listed = span.keys if knows_deletions or span.deleted_at <= since else None
+            if is_listed is None:
+                is_listed = listed is not None
+            if is_listed != (listed is not None) or len(keys) > keys_max:
+                break
+            if listed is not None:
+                keys += between(listed, start, end, keys_max + 1 - len(keys))
+                has_deletions = has_deletions or span.deleted_at > since
+            following = span.end if span.end and (not end or span.end < end) else None
+            if following is None:
+                break
+        if not is_listed:
+            return None, following
+        if has_deletions:
+            others = self._recent.keys_after(since, start, following or end, keys_max + 1)
+            others += between(self._leaving, start, following or end, keys_max + 1)
+            keys = sorted({*keys, *others}) if others else keys
+        return (keys[:keys_max], keys[keys_max]) if len(keys) > keys_max else (keys, following)
+
+    def listed(self) -> Iterator[bytes]:
+        """Yield the listed keys, as of about the time of the call."""
+        for span in self._spans.copy():
+            yield from tuple(span.keys or ())
+
+    # -- changes --------------------------------------------------------------------
+
+    def fold(self, changed: dict[bytes, Stored], before: int) -> Steps[None]:
+        """Note the new records of a slot that starts after revision ``before``. Until ``folded`` is called,
+        reads may still ask about the state before the slot."""
+        keys = [key for key, record in changed.items() if not 0 < record[CREATED] <= before]
+        deleted = [key for key in keys if not changed[key][VERSION]]
+        rows_left = SURVEY_ROWS_PER_DELETION * len(deleted)
+        while rows_left > 0 and self._worn:
+            rows = self.survey(max(rows_left, 2 * spans.SPAN_KEYS))
+            rows_left -= rows
+            yield rows
+        self._leaving = keys = sorted(keys if self._listed_spans else deleted)
+        for index in range(0, len(keys), ROWS_TOGETHER):
+            if index:
+                yield ROWS_TOGETHER
+            self._update(keys[index : index + ROWS_TOGETHER], changed, before)
+
+    def folded(self, revision: int, keys: int, entry_bytes: int) -> list[Write]:
+        """Return the writes to store with the slot that was just folded, and that changed ``keys`` keys."""
+        self._leaving = []
+        if keys:
+            self._changes += keys + entry_bytes // REPLAY_KEY_BYTES
+        return self.writes(revision)
+
+    def _update(self, keys: list[bytes], records: dict[bytes, Stored], before: int) -> None:
+        """Update the spans with the ``records`` of the sorted ``keys``, which changed after ``before``."""
+        first = 0
+        while first < len(keys):
+            index = bisect_right(self._starts, keys[first]) - 1
+            span = self._spans[index]
+            last = bisect_left(keys, span.end, first) if span.end else len(keys)
+            dead, growth = span.dead, span.update([(key, records[key]) for key in keys[first:last]])
+            first = last
+            if span.keys is None and span.dead == dead:
+                continue
+            self._listed_bytes += growth
+            if span not in self._unsaved:
+                self._unsaved[span] = self._changes, before
+            if span.keys is None:
+                if span.is_worn:
+                    self._worn[span] = None
+            elif growth < 0 or len(span.keys) > 2 * spans.SPAN_KEYS:
+                self._reshape(index, spans.divided(span, may_list=self._listed_bytes < LISTED_BYTES_MAX))
+
+    # -- surveys --------------------------------------------------------------------
+
+    @property
+    def is_worn(self) -> bool:
+        """True while a span waits for a survey. Its tombstones must stay until then: they show where it is
+        worn, and LevelDB's markers do not."""
+        return bool(self._worn)
+
+    def survey(self, rows_max: int = SURVEY_ROWS_MAX) -> int:
+        """Survey the start of a worn span; return the number of records read. Raises ``RecordDamaged``."""
+        span, rows_max = next(iter(self._worn)), min(rows_max, SURVEY_ROWS_MAX)
+        rows: list[Row] = []
+        end, size = span.end, 0
+        for row in islice(self._read_rows(span.start, span.end, rows_max + 1), rows_max + 1):
+            if len(rows) == rows_max or size > SURVEY_BYTES_MAX:
+                end = row[0]
+                break
+            rows.append(row)
+            size += len(row[1][PAYLOAD])
+        pieces = spans.surveyed(span, rows, end, may_list=self._listed_bytes < LISTED_BYTES_MAX)
+        if end != span.end:
+            pieces.append(spans.unsurveyed(end, span.end))
+        self._reshape(bisect_left(self._starts, span.start), pieces)
+        return 1 + len(rows)
+
+    def _reshape(self, index: int, pieces: list[Span]) -> None:
+        """Replace a span by ``pieces``, and join them with each other and its neighbors where possible."""
+        low, high = max(0, index - 1), index + 2
+        new = spans.joined([*self._spans[low:index], *pieces, *self._spans[index + 1 : high]])
+        if new != self._spans[low:high]:
+            self._replace(low, high, new)
+
+    def _replace(self, low: int, high: int, new: list[Span]) -> None:
+        """Replace a slice of the spans by ``new``, which cover the same keys and may include old ones."""
+        old = self._spans[low:high]
+        old_fences = self._fences(low, low + len(old) + 1)
+        self._spans[low:high], self._starts[low:high] = new, [span.start for span in new]
+        fences = self._fences(low, low + len(new) + 1)
+        self._due.update(dict.fromkeys(sorted(old_fences - fences)))
+        self._due.update(dict.fromkeys(sorted(fences - old_fences), spans.FENCE_PAYLOAD))
+        kept = set(old).intersection(new)
+        for span in old:
+            if span not in kept:
+                self._count(span, -1)
+                self._worn.pop(span, None)
+                self._unsaved.pop(span, None)
+                self._due[spans.span_key(span.start)] = None
+        for span in new:
+            if span not in kept:
+                self._count(span, 1)
+                self._due[spans.span_key(span.start)] = span
+                if span.is_worn:
+                    self._worn[span] = None
+
+    def _count(self, span: Span, sign: int) -> None:
+        if span.keys is not None:
+            self._listed_spans += sign
+            self._listed_bytes += sign * span.size
+
+    def _fences(self, low: int, high: int) -> set[bytes]:
+        """Return the storage keys of the fences of a slice of the spans."""
+        return {
+            spans.fence_key(self._starts[index])
+            for index in range(max(1, low), min(high, len(self._spans)))
+            if self._spans[index].keys is not None and self._spans[index - 1].keys is None
+        }
+
+    # -- storage --------------------------------------------------------------------
+
+    def writes(self, revision: int) -> list[Write]:
+        """Return the writes that are due, to be stored with or after the slot that ended at ``revision``."""
+        if not self._due and not self._is_overdue(*self._settled):
+            return []
+        self._settled = self._changes, revision
+        while self._unsaved:
+            span, since = next(iter(self._unsaved.items()))
+            if not self._is_overdue(*since):
+                self._settled = since
+                break
+            del self._unsaved[span]
+            self._due[spans.span_key(span.start)] = span
+        writes: list[Write] = [(SPANS, Header(self._settled[1], revision, self.needs_merge).with_checksum())]
+        for key, content in self._due.items():
+            if isinstance(content, Span):
+                writes.append((key, spans.pack_span(content)))
+            else:
+                writes.append((key, content and with_checksum(key, content)))
+        self._due = {}
+        return writes
+
+    def _is_overdue(self, changes: int, revision: int) -> bool:
+        """Return whether a restart could not catch up from that point, or only with too many lookups."""
+        return self._changes - changes > REPLAY_KEYS_MAX or revision < self._recent.floor
+
+    def restore(self, reader: Reader, state: State) -> int:
+        """Load the stored spans. Return the revision after which the changed keys must go to ``catch_up``."""
+        try:
+            header = spans.read_header(reader)
+            if header and state.recent_floor <= header.settled and header.revision <= state.revision:
+                self._replace(0, 1, spans.read_spans(reader))
+                self._due, self._settled, self.needs_merge = {}, (0, header.settled), header.needs_merge
+                return header.settled
+        except RecordDamaged:
+            pass  # the survey replaces it
+        self.discard([key for key, _raw in reader.iterate(spans.span_key(b""), family_end(SPANS))])
+        self.needs_merge = state.compacted > 0
+        return state.revision
+
+    def catch_up(self, records: dict[bytes, Stored]) -> None:
+        """Note the current records of the keys that changed after the revision that ``restore`` returned."""
+        self._update(sorted(records), records, self._settled[1])
+        self._changes += len(records)
+
+    def discard(self, stored_keys: list[bytes]) -> None:
+        """Start again from one worn span. Also delete the records ``stored_keys``, with their fences."""
+        for key in stored_keys:
+            if key != SPANS:
+                self._due[key] = self._due[spans.fence_key(key[2:])] = None
+        self._due[spans.LAST_FENCE] = spans.FENCE_PAYLOAD
+        self._replace(0, len(self._spans), [spans.unsurveyed(b"", b"")])

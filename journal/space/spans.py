@@ -1,0 +1,288 @@
+"""Spans of the key space, the units of the index of live keys (``live``): their rules and records. PURE.
+
+A span is *plain* or *listed*. A plain one is read with a storage iterator, and only counts its deletions.
+With too many it is *worn*, and is surveyed: read once, and cut into pieces. A piece with many deleted keys
+becomes listed: it holds its live keys, so that reading it needs no iterator.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import field
+from heapq import nlargest
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+import msgpack
+
+from journal.errors import RecordDamaged
+from journal.limits import KEY_BYTES_MAX
+from journal.space.range_set import between
+from journal.space.record import HEAD, MODIFIED, VERSION, Stored
+from journal.storage import Reader
+from journal.storage.records import CURRENT, SPANS, verify_checksum, with_checksum
+from journal.util.lazy import dataclass
+
+SPAN_KEYS: Final = 256
+"""The size of a new span, in records if it is plain and in live keys if it is listed."""
+WORN_RATIO, LISTED_RATIO = 3, 4
+"""A plain span is surveyed, and a piece of it listed, if it has fewer live keys than this per deleted one.
+They differ, so that a span that stays plain is not surveyed again at the next deletion."""
+GRAVES_MAX: Final = 8
+"""The ranges to which a listed span's record of deleted keys is reduced, once it has four times as many."""
+KEY_OVERHEAD_BYTES: Final = 48
+"""The memory that a listed key takes in addition to its length."""
+
+FORMAT: Final = 1
+FENCE_BYTES: Final = KEY_BYTES_MAX + 1
+FENCE_PAYLOAD: Final = HEAD.pack(0, 0, 0, 0, 1)
+"""A tombstone of revision 0, which every release takes for an absent key."""
+LAST_FENCE: Final = CURRENT + b"\xff" * FENCE_BYTES
+"""The storage key of the fence after all keys."""
+
+Grave = tuple[bytes, bytes]
+"""The first and the last key of a range in which keys were deleted."""
+Row = tuple[bytes, Stored]
+
+
+@dataclass(slots=True, eq=False)
+class Span:
+    """The range of keys from ``start`` up to ``end``; an empty ``end`` means no end."""
+
+    start: bytes
+    end: bytes
+    live: int = 0
+    """If plain: its live keys when it was last surveyed. Creations are not counted, so they cost nothing."""
+    dead: int = 0
+    """If plain: its deletions."""
+    keys: list[bytes] | None = None
+    """If listed: its live keys, sorted."""
+    deleted_at: int = 0
+    """If listed: no tombstone in it is newer than this revision."""
+    graves: list[Grave] = field(default_factory=list)
+    """If listed: where its deleted keys were. Keys that are created elsewhere need not stay listed."""
+
+    @property
+    def is_worn(self) -> bool:
+        return WORN_RATIO * self.dead > self.live
+
+    @property
+    def size(self) -> int:
+        """The bytes of memory that its list takes."""
+        return sum(map(len, self.keys)) + KEY_OVERHEAD_BYTES * len(self.keys) if self.keys else 0
+
+    def update(self, rows: Iterable[Row]) -> int:
+        """Note the current records of some of its keys; return the change of ``size``. For a listed span,
+        noting a record twice is harmless."""
+        keys, growth = self.keys, 0
+        if keys is None:
+            self.dead += sum([not record[VERSION] for _key, record in rows])
+            return 0
+        for key, record in rows:
+            index = bisect_left(keys, key)
+            is_listed = index < len(keys) and keys[index] == key
+            if record[VERSION]:
+                if not is_listed:
+                    keys.insert(index, key)
+                    growth += len(key) + KEY_OVERHEAD_BYTES
+                continue
+            if is_listed:
+                del keys[index]
+                growth -= len(key) + KEY_OVERHEAD_BYTES
+            self.graves.append((key, key))
+            self.deleted_at = max(self.deleted_at, record[MODIFIED])
+        self.graves = _reduced(self.graves)
+        return growth
+
+
+def unsurveyed(start: bytes, end: bytes) -> Span:
+    """Return a plain span of unknown contents, which counts as worn."""
+    return Span(start, end, live=0, dead=1)
+
+
+def surveyed(span: Span, rows: Sequence[Row], end: bytes, *, may_list: bool) -> list[Span]:
+    """Return the pieces of a plain span up to ``end``, given all its records up to there (``rows``)."""
+    cuts = _cuts([key for key, _record in rows], span.start, end)
+    # The count also has what a survey cannot see: keys that were deleted repeatedly, or are compacted.
+    counted = span.dead if len(cuts) == 1 and end == span.end else 0
+    pieces = []
+    for low, high, part in cuts:
+        keys = [key for key, record in rows[part] if record[VERSION]]
+        tombstones = [row for row in rows[part] if not row[1][VERSION]]
+        dead = max(counted, len(tombstones))
+        if keys and LISTED_RATIO * dead <= len(keys):
+            pieces.append(Span(low, high, len(keys), dead))
+        elif keys and not may_list:
+            pieces.append(Span(low, high, len(keys)))  # further deletions cause another attempt
+        else:
+            deleted_at = max([record[MODIFIED] for _key, record in tombstones], default=0)
+            graves = _reduced([(key, key) for key, _record in tombstones])
+            pieces.append(Span(low, high, keys=keys, deleted_at=deleted_at, graves=graves))
+    return pieces
+
+
+def divided(span: Span, *, may_list: bool) -> list[Span]:
+    """Return the pieces of a listed span if it has grown too large. Those without deletions become plain."""
+    keys = span.keys
+    if keys is None or len(keys) <= 2 * SPAN_KEYS:
+        return [span]
+    pieces = []
+    for low, high, part in _cuts(keys, span.start, span.end):
+        graves = [(first, last) for first, last in span.graves if last >= low and (not high or first < high)]
+        if graves and may_list:
+            pieces.append(Span(low, high, keys=keys[part], deleted_at=span.deleted_at, graves=graves))
+        else:
+            pieces.append(Span(low, high, len(keys[part])))
+    return pieces
+
+
+def joined(spans: Sequence[Span]) -> list[Span]:
+    """Return consecutive ``spans`` with small listed neighbors joined, so that their number can shrink."""
+    result = [spans[0]]
+    for span in spans[1:]:
+        last = result[-1]
+        if last.keys is None or span.keys is None or len(last.keys) + len(span.keys) > SPAN_KEYS:
+            result.append(span)
+            continue
+        result[-1] = Span(
+            last.start,
+            span.end,
+            keys=last.keys + span.keys,
+            deleted_at=max(last.deleted_at, span.deleted_at),
+            graves=_reduced(last.graves + span.graves),
+        )
+    return result
+
+
+def _cuts(keys: list[bytes], start: bytes, end: bytes) -> list[tuple[bytes, bytes, slice]]:
+    """Cut a range into (start, end, its part of ``keys``), with about ``SPAN_KEYS`` of the keys in each."""
+    inner = range(SPAN_KEYS, len(keys) - SPAN_KEYS // 2, SPAN_KEYS)
+    bounds = [(start, 0), *((keys[index], index) for index in inner), (end, len(keys))]
+    return [(low, high, slice(first, last)) for (low, first), (high, last) in pairwise(bounds)]
+
+
+def _reduced(graves: list[Grave]) -> list[Grave]:
+    """If there are too many ``graves``, return a few that cover them all, with the widest gaps between."""
+    if len(graves) <= 4 * GRAVES_MAX:
+        return graves
+    graves = sorted(graves)
+    gaps: list[tuple[int, bytes, bytes]] = []
+    reached = graves[0][1]
+    for first, last in graves:
+        if first > reached:
+            gaps.append((_position(first) - _position(reached), reached, first))
+        if last > reached:
+            reached = last
+    inner = sorted(key for gap in nlargest(GRAVES_MAX - 1, gaps) for key in gap[1:])
+    bounds = [graves[0][0], *inner, reached]
+    return list(zip(bounds[::2], bounds[1::2], strict=True))
+
+
+def _position(key: bytes) -> int:
+    return int.from_bytes(key[:64].ljust(64, b"\0"))
+
+
+# -- records ----------------------------------------------------------------------------------
+
+
+class Header(NamedTuple):
+    """The index's first record, which ties the stored spans to the key space."""
+
+    settled: int
+    """Every stored span reflects all changes up to this revision."""
+    revision: int
+    """No stored span reflects a change after this revision."""
+    needs_merge: bool
+    """True if storage may hold deletion markers that no span knows of, until LevelDB has compacted them."""
+
+    def with_checksum(self) -> bytes:
+        return with_checksum(SPANS, msgpack.packb([FORMAT, *self]))
+
+
+def read_header(reader: Reader) -> Header | None:
+    """Return the index's header; None if there is none in this format. Raises ``RecordDamaged``."""
+    raw = reader.get(SPANS)
+    if raw is None:
+        return None
+    try:
+        form, *fields = msgpack.unpackb(verify_checksum(SPANS, raw))
+        return Header(*fields) if form == FORMAT else None
+    except (ValueError, TypeError) as error:
+        raise RecordDamaged(SPANS, f"it does not decode: {error}") from error
+
+
+def span_key(start: bytes) -> bytes:
+    return SPANS + b":" + start
+
+
+def pack_span(span: Span) -> bytes:
+    fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.graves
+    return with_checksum(span_key(span.start), msgpack.packb(fields))
+
+
+def unpack_span(key: bytes, raw: bytes) -> Span:
+    """Decode a span's record. Raises ``RecordDamaged``."""
+    try:
+        end, live, dead, keys, deleted_at, graves = msgpack.unpackb(verify_checksum(key, raw))
+        return Span(key[2:], end, live, dead, keys, deleted_at, [(first, last) for first, last in graves])
+    except (ValueError, TypeError) as error:
+        raise RecordDamaged(key, f"it does not decode: {error}") from error
+
+
+def read_spans(reader: Reader) -> list[Span]:
+    """Return all stored spans in order. Raises ``RecordDamaged``, also if they do not cover all keys."""
+    spans: list[Span] = []
+    expected = span_key(b"")
+    for key, raw in reader.iterate(expected, SPANS + b";"):
+        if key != expected:
+            break
+        spans.append(unpack_span(key, raw))
+        if not spans[-1].end:
+            return spans
+        expected = span_key(spans[-1].end)
+    raise RecordDamaged(expected, "it is missing between others")
+
+
+class StoredIndex:
+    """Checks the stored index against the stored keys, which must be given in order."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+        self._settled = 0
+        self._span: Span | None = None
+
+    def errors(self, key: bytes, record: Stored) -> Iterator[RecordDamaged]:
+        """Yield an error if the index would hide ``record``, the current one of ``key``, from a read."""
+        span = self._span
+        if span is None or b"" < span.end <= key:
+            span = self._span = self._span_of(key)
+        if span.keys is None:
+            return
+        created, modified, version = record[:3]
+        if version and created <= self._settled and not between(span.keys, key, key + b"\0"):
+            yield RecordDamaged(span_key(span.start), f"it does not list the live key {key!r}")
+        elif not version and span.deleted_at < modified <= self._settled:
+            yield RecordDamaged(span_key(span.start), f"it lacks the deletion of {key!r} at {modified}")
+
+    def _span_of(self, key: bytes) -> Span:
+        """Return the span of ``key``. A missing or damaged one hides nothing, since a start discards it."""
+        with suppress(RecordDamaged):
+            if header := read_header(self._reader):
+                self._settled = header.settled
+                for stored_key, raw in self._reader.iterate(
+                    span_key(b""), span_key(key + b"\0"), reverse=True
+                ):
+                    span = unpack_span(stored_key, raw)
+                    return Span(key, b"") if b"" < span.end <= key else span
+        return Span(key, b"")
+
+
+def fence_key(start: bytes) -> bytes:
+    """Return the storage key of the fence at the start of a span. It is too long to be that of any key."""
+    return CURRENT + start.ljust(FENCE_BYTES, b"\0")
+
+
+def is_fence(stored_key: bytes) -> bool:
+    return len(stored_key) == len(LAST_FENCE)

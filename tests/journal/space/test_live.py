@@ -1,0 +1,478 @@
+"""The index of live keys: it changes no result, survives interruptions, and lets reads skip deleted keys."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable, Sequence
+from itertools import pairwise
+
+import pytest
+
+from journal.offers import Delete, DeleteRange, LeaseGrant, LeaseRevoke, Mutation, Offer, Put, prefix_range
+from journal.repair.scrub import Scrub
+from journal.snapshots.records import walk
+from journal.space import Space, live, spans
+from journal.space.live import LiveKeys
+from journal.space.record import VERSION
+from journal.storage import Write
+from journal.storage.log import trimmed_write
+from journal.storage.memory import MemoryStorage
+from journal.storage.records import CURRENT, SPANS, family_end
+from tests.harness.sets import long
+from tests.journal.space.world import World, batch, entry, is_of_index
+from tests.support.journal.markers import CountingStorage
+
+
+def index_all(world: World) -> None:
+    """Finish the index's background work, as an idle node does."""
+    while world.space.is_indexing:
+        world.pending.append((world.space.applied, world.space.index_step()))
+    world.flush()
+
+
+def scanned(space: Space, start: bytes, end: bytes, at: int | None = None, limit: int = 500) -> list[bytes]:
+    keys: list[bytes] = []
+    position: bytes | None = start
+    while position is not None:
+        page, position = space.page(position, end, at, limit, 1 << 20)
+        keys += [key for key, _record in page]
+    return keys
+
+
+def index_keys(storage: MemoryStorage) -> list[bytes]:
+    return [key for key, _raw in storage.iterate(b"", None) if is_of_index(key)]
+
+
+def scrubbed(storage: MemoryStorage) -> list[str]:
+    scrub, errors = Scrub(storage), []
+    while not scrub.passes:
+        errors += map(str, scrub.step(7))
+    return errors
+
+
+# -- against a model ------------------------------------------------------------------------
+
+KEYS = [b"%c%02d" % (letter, number) for letter in b"abc" for number in range(25)]
+
+
+class Unindexed(World):
+    """A key space as earlier releases have it: it always iterates, and stores no index."""
+
+    def _load(self) -> Space:
+        space = super()._load()
+        index = space.versions.live
+        index.next_part = lambda *_range: (None, None)  # type: ignore[method-assign]
+        index.writes = lambda _revision: []  # type: ignore[method-assign,assignment]
+        index.fold = lambda *_slot: iter(())  # type: ignore[method-assign,assignment,return-value]
+        index._worn.clear()
+        return space
+
+
+class Story:
+    """Random offers and faults at one node, beside a node without an index and a set of keys per revision."""
+
+    def __init__(self, seed: int) -> None:
+        self.rng = rng = random.Random(seed)
+        self.world = World(cache_records_max=rng.choice((4, 1000)), in_steps=rng.random() < 0.5)
+        self.plain = Unindexed()
+        self.history: list[set[bytes]] = [set()]
+
+    def some_range(self) -> tuple[bytes, bytes]:
+        start = self.rng.randrange(len(KEYS))
+        end = start + self.rng.choice((1, 3, 10, 40, 80))
+        return KEYS[start] if start else b"", KEYS[end] if end < len(KEYS) else b""
+
+    def some_revision(self) -> int:
+        space = self.world.space
+        return max(space.compacted, space.revision - self.rng.choice((0, 0, 1, 3, 10, 1000)))
+
+    def some_offer(self) -> Offer:
+        rng = self.rng
+        first = rng.randrange(len(KEYS))
+        keys = rng.sample(KEYS, 3) if rng.random() < 0.5 else KEYS[first : first + rng.choice((1, 5, 20))]
+        mutations: list[Mutation] = rng.choice(
+            [
+                *[[Put(key, b"v") for key in keys]] * 3,
+                [Delete(key) for key in keys],
+                [DeleteRange(*self.some_range())],
+                [Put(keys[0], b"v"), DeleteRange(*self.some_range()), Put(keys[-1], b"v")],
+            ]
+        )
+        ranges = (self.some_range(),) if rng.random() < 0.3 else ()
+        return Offer(tuple(mutations), ranges=ranges, at=self.some_revision())
+
+    def offers(self) -> None:
+        offers = [self.some_offer() for _ in range(self.rng.choice((1, 1, 3)))]
+        value = entry(batch(*offers))
+        folded = self.world.fold(value)
+        assert folded.chain == self.plain.fold(value).chain, "the index changes no verdict"
+        self.plain.flush()
+        for offer, verdict in zip(offers, folded.verdicts[0], strict=True):
+            if isinstance(verdict, int):
+                self.history.append(_after(self.history[-1], offer.mutations))
+
+    def compaction(self) -> None:
+        revision = self.some_revision()
+        self.world.compact(revision)
+        self.plain.compact(revision)
+
+    def older_release(self) -> None:
+        """Fold a few slots, and compact, without updating the stored index."""
+        world = self.world
+        world.flush()
+        self.world = Unindexed(storage=world.storage, entries=world.entries, chains=world.chains)
+        for _ in range(self.rng.choice((1, 8))):
+            self.offers()
+        self.world.compact_all(10)
+        self.world.flush()
+        self.world = world
+        world.crash()
+
+    def damage(self) -> None:
+        storage = self.world.storage
+        if keys := [key for key, _raw in storage.iterate(SPANS, family_end(SPANS))]:
+            storage.write_now([(self.rng.choice(keys), self.rng.choice((None, b"damaged")))], sync=True)
+            self.world.crash()
+            index_all(self.world)
+
+    def snapshot(self) -> None:
+        world = self.world
+        world.flush()
+        records: list[Write] = list(walk(world.storage))
+        assert not any(is_of_index(key) for key, _raw in records)
+        world.storage = MemoryStorage()
+        world.storage.write_now([*records, trimmed_write(world.space.applied)], sync=True)
+        world.crash()
+
+    def play(self, events: int) -> None:
+        rng = self.rng
+        weighted: list[tuple[int, Callable[[], object]]] = [
+            (30, self.offers),
+            (8, lambda: self.world.flush(rng.choice((1, 2, None)))),
+            (8, lambda: self.world.pending.append((self.world.space.applied, self.world.space.index_step()))),
+            (4, lambda: self.world.compact_step(10)),
+            (3, lambda: self.world.crash()),
+            (2, self.compaction),
+            (1, self.older_release),
+            (1, rng.choice((self.damage, self.snapshot, lambda: self.world.space.versions.live.discard([])))),
+        ]
+        for _ in range(events):
+            rng.choices([event for _, event in weighted], [weight for weight, _ in weighted])[0]()
+            self.check_reads()
+            check_structure(self.world.space.versions.live, self.history[-1])
+        index_all(self.world)
+        assert not scrubbed(self.world.storage)
+        index = self.world.space.versions.live
+        expected = {SPANS, spans.LAST_FENCE, *map(spans.span_key, index._starts), *index._fences(0, 1000)}
+        assert set(index_keys(self.world.storage)) == expected, "no record is left behind"
+
+    def check_reads(self) -> None:
+        space, (start, end), at = self.world.space, self.some_range(), self.some_revision()
+        expected = sorted(key for key in self.history[at] if start <= key and (not end or key < end))
+        assert scanned(space, start, end, at, self.rng.choice((1, 3, 100))) == expected
+        assert space.scan(start, end, at, 100, 1 << 20) == self.plain.space.scan(start, end, at, 100, 1 << 20)
+
+
+def _after(keys: set[bytes], mutations: Iterable[Mutation]) -> set[bytes]:
+    for op in mutations:
+        if isinstance(op, DeleteRange):
+            keys = {key for key in keys if key < op.start or b"" < op.end <= key}
+        else:
+            assert isinstance(op, Put | Delete)
+            keys = keys | {op.key} if isinstance(op, Put) else keys - {op.key}
+    return keys
+
+
+def check_structure(index: LiveKeys, keys: set[bytes]) -> None:
+    assert (index._spans[0].start, index._spans[-1].end) == (b"", b"")
+    assert all(first.start < first.end == second.start for first, second in pairwise(index._spans))
+    assert index._starts == [span.start for span in index._spans]
+    assert index._listed_bytes == sum(span.size for span in index._spans)
+    assert set(index._worn) == {span for span in index._spans if span.is_worn}
+    for span in index._spans:
+        inside = sorted(key for key in keys if span.start <= key and (not span.end or key < span.end))
+        assert span.keys in (None, inside)
+
+
+@pytest.mark.parametrize("seeds", [range(12), long(range(12, 300))], ids=["few", "many"])
+def test_index_changes_no_read_and_no_verdict_through_crashes_compaction_and_snapshots(
+    seeds: range, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for seed in seeds:
+        choice = random.Random(-seed).choice
+        monkeypatch.setattr(spans, "SPAN_KEYS", choice((1, 2, 4)))
+        monkeypatch.setattr(spans, "GRAVES_MAX", choice((1, 2)))
+        monkeypatch.setattr(live, "ROWS_TOGETHER", choice((3, 512)))
+        monkeypatch.setattr(live, "SURVEY_ROWS_MAX", choice((3, 10, 100)))
+        monkeypatch.setattr(live, "REPLAY_KEYS_MAX", choice((0, 30, 10_000)))
+        monkeypatch.setattr(live, "LISTED_BYTES_MAX", choice((500, 1 << 20, 1 << 20)))
+        monkeypatch.setattr("journal.space.recent.RUNS_UNMERGED", choice((2, 24)))
+        monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", choice((100, 1000, 1 << 20)))
+        for module in ("reached", "conditions"):
+            monkeypatch.setattr(f"journal.space.{module}.FOLD_SCAN_RECORDS_MAX", (20, 1000)[seed % 2])
+            monkeypatch.setattr(f"journal.space.{module}.ROWS_TOGETHER", choice((4, 512)))
+        try:
+            Story(seed).play(80)
+        except AssertionError as error:
+            error.add_note(f"seed {seed}")
+            raise
+
+
+# -- the work of a read ---------------------------------------------------------------------
+
+LIVE = [b"p/m%04d" % number for number in range(100)]
+RANGE = prefix_range(b"p/")
+DEAD = {
+    "before": [b"p/a%04d" % number for number in range(2_000)],
+    "after": [b"p/z%04d" % number for number in range(2_000)],
+    "between": [key + b"-%02d" % number for key in LIVE for number in range(20)],
+    "beyond the range": [b"q/%04d" % number for number in range(2_000)],
+}
+
+
+@pytest.fixture
+def small_spans(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(spans, "SPAN_KEYS", 16)
+    monkeypatch.setattr(live, "SURVEY_ROWS_MAX", 64)
+    monkeypatch.setattr(live, "REPLAY_KEYS_MAX", 200)
+
+
+def commit(world: World, mutations: Sequence[Mutation]) -> None:
+    for first in range(0, len(mutations), 100):
+        [verdict] = world.offer(Offer(tuple(mutations[first : first + 100])))
+        assert isinstance(verdict, int), verdict
+        world.flush()
+
+
+def come_and_go(world: World, keys: Sequence[bytes], way: str = "delete") -> None:
+    for first in range(0, len(keys), 20):
+        group, lease = keys[first : first + 20], first + 1 if way == "lease" else 0
+        commit(
+            world, [*([LeaseGrant(lease, 1000)] if lease else []), *(Put(key, b"", lease) for key in group)]
+        )
+        if way == "delete":
+            commit(world, [Delete(key) for key in group])
+        else:
+            commit(world, [LeaseRevoke(lease) if lease else DeleteRange(group[0], group[-1] + b"\0")])
+
+
+def with_live_keys(kind: type[World] = World) -> World:
+    world = kind(storage=CountingStorage())
+    commit(world, [Put(key, b"v") for key in LIVE])
+    return world
+
+
+def restart(world: World) -> None:
+    world.flush()
+    world.space = world._load()
+
+
+def compact(world: World) -> None:
+    world.compact(world.space.revision)
+    world.flush()
+    world.compact_all(500)
+
+
+def work_of(world: World, action: Callable[[], object]) -> int:
+    """Return the records and deletion markers that ``action`` passes in storage, with an empty cache."""
+    storage = world.storage
+    assert isinstance(storage, CountingStorage)
+    world.space.versions._empty_cache()
+    before = storage.reads + storage.markers_passed
+    action()
+    return storage.reads + storage.markers_passed - before
+
+
+def scan_work(world: World, at: int | None = None) -> int:
+    keys: list[bytes] = []
+    work = work_of(world, lambda: keys.extend(scanned(world.space, *RANGE, at)))
+    assert keys == LIVE
+    return work
+
+
+WORK_MAX = len(LIVE) * 3 // 2
+
+
+@pytest.mark.usefixtures("small_spans")
+@pytest.mark.parametrize("way", ["delete", "range", "lease"])
+@pytest.mark.parametrize("place", DEAD)
+def test_scan_costs_by_the_live_keys_also_after_a_restart_and_after_compaction(place: str, way: str) -> None:
+    world = with_live_keys()
+    come_and_go(world, DEAD[place], way)
+    assert scan_work(world) <= WORK_MAX, "without any background work"
+    restart(world)
+    assert scan_work(world) <= WORK_MAX
+    compact(world)
+    assert scan_work(world) <= WORK_MAX
+    restart(world)
+    assert scan_work(world) <= WORK_MAX
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_scan_of_the_last_keys_passes_no_marker_of_a_revoked_lease() -> None:
+    world = with_live_keys()
+    commit(world, [LeaseGrant(lease, 1000) for lease in range(1, 500)])
+    commit(world, [LeaseRevoke(lease) for lease in range(1, 500)])
+    assert scan_work(world) <= WORK_MAX
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_scan_of_the_recent_past_pays_only_for_the_deletions_since() -> None:
+    world = with_live_keys()
+    come_and_go(world, DEAD["before"][:1_960])
+    then = world.space.revision
+    come_and_go(world, DEAD["before"][1_960:])
+    assert scan_work(world, then) <= WORK_MAX + 2 * 40
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_range_condition_examines_at_most_twice_the_keys_changed_since_its_revision() -> None:
+    world = with_live_keys()
+    come_and_go(world, DEAD["before"])
+    first = world.space.revision
+    for number in range(100):
+        commit(world, [Put(b"other%d" % number, b"")])
+    for at in (0, *range(first, first + 100, 9)):  # the oldest has the most keys merged
+        work = work_of(world, lambda at=at: world.space.is_unchanged([RANGE], at))  # type: ignore[misc]
+        assert not at or (work <= 100 and world.space.is_unchanged([RANGE], at))
+
+
+@pytest.mark.usefixtures("small_spans")
+@pytest.mark.parametrize("place", DEAD)
+def test_old_range_condition_and_range_delete_skip_compacted_keys(
+    place: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 1000)
+    world = with_live_keys()
+    come_and_go(world, DEAD[place])
+    compact(world)
+    then = world.space.revision
+    commit(world, [Put(b"other%d" % number, b"") for number in range(300)])
+    assert world.space._recent.floor > then
+    verdicts = []
+    conditional = Offer((Put(b"other", b""),), ranges=(RANGE,), at=then)
+    assert work_of(world, lambda: verdicts.extend(world.offer(conditional))) <= WORK_MAX
+    assert work_of(world, lambda: verdicts.extend(world.offer(Offer((DeleteRange(*RANGE),))))) <= 5 * len(
+        LIVE
+    )
+    assert all(isinstance(verdict, int) for verdict in verdicts) and not scanned(world.space, *RANGE)
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_compaction_keeps_the_tombstones_that_a_survey_has_yet_to_see() -> None:
+    world = with_live_keys()
+    commit(world, [Put(key, b"") for key in DEAD["after"]])
+    commit(world, [DeleteRange(b"p/z", b"p0")])
+    compact(world)
+    index_all(world)
+    assert scan_work(world) <= WORK_MAX
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_page_that_visits_deleted_keys_spans_a_bounded_number_of_tombstones() -> None:
+    world = with_live_keys()
+    come_and_go(world, DEAD["before"])
+    page, following = world.space.page(*RANGE, None, 10, 1 << 20, visits_deleted=True)
+    assert not page and following is not None and following <= DEAD["before"][4 * 10 + 1000]
+
+
+# -- the work of writes and of a start ------------------------------------------------------
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_keys_created_between_two_ranges_of_deleted_keys_do_not_stay_listed() -> None:
+    world = World()
+    come_and_go(world, DEAD["before"][:200] + DEAD["after"][:200])
+    commit(world, [Put(b"p/m%04d" % number, b"") for number in range(1_000)])
+    assert len(list(world.space.versions.live.listed())) <= 4 * spans.SPAN_KEYS
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_listed_keys_stay_near_their_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "LISTED_BYTES_MAX", 1_000)
+    world = with_live_keys()
+    come_and_go(world, DEAD["between"])
+    assert world.space.versions.live._listed_bytes <= 3_000 and scanned(world.space, *RANGE) == LIVE
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_busy_queue_stores_its_span_seldom_and_a_start_looks_up_few_keys() -> None:
+    world = with_live_keys()
+    come_and_go(world, DEAD["after"][:100])
+    stored: list[bytes] = []
+    world.storage.on_write = lambda writes, _sync: stored.extend(key for key, _ in writes if is_of_index(key))
+    for key in DEAD["after"][100:550]:
+        come_and_go(world, [key])
+    assert len(stored) <= 3 * (1 + 900 // live.REPLAY_KEYS_MAX)
+    looked_up, get = [], world.storage.get
+    world.storage.get = lambda key: looked_up.append(key[:1]) or get(key)  # type: ignore[method-assign,func-returns-value]
+    restart(world)
+    assert looked_up.count(CURRENT) <= live.REPLAY_KEYS_MAX and not world.space.versions.live.is_worn
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_listed_keys_are_read_into_the_cache_after_a_start() -> None:
+    world = with_live_keys()
+    come_and_go(world, DEAD["between"])
+    restart(world)
+    index_all(world)
+    assert all(world.space.versions.young[key][VERSION] for key in LIVE)
+
+
+# -- the migration, and a wrong index -------------------------------------------------------
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_migration_continues_after_a_kill_at_every_step() -> None:
+    old = with_live_keys(Unindexed)
+    come_and_go(old, DEAD["between"])
+    assert not index_keys(old.storage) and scan_work(old) > 2_000
+    world, steps = World(storage=old.storage), 0
+    while world.space.versions.live.is_worn:
+        writes: list[Write] = []
+        assert work_of(world, lambda: writes.extend(world.space.index_step())) <= 2 * live.SURVEY_ROWS_MAX  # noqa: B023
+        world.storage.write_now(writes, sync=True)
+        restart(world)
+        assert scanned(world.space, *RANGE) == LIVE
+        steps += 1
+        assert steps <= 2_100 // live.SURVEY_ROWS_MAX + 2, "no step is repeated"
+    assert scan_work(world) <= WORK_MAX and not world.space.versions.live.needs_merge
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_migration_of_a_compacted_key_space_asks_for_a_merge_until_that_is_done() -> None:
+    old = with_live_keys(Unindexed)
+    come_and_go(old, DEAD["before"][:100])
+    compact(old)
+    world = World(storage=old.storage)
+    index_all(world)
+    restart(world)
+    assert world.space.versions.live.needs_merge
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_index_that_is_ahead_of_the_key_space_is_discarded() -> None:
+    """An earlier release may rebuild the key space from a part of the log, and leave the index as it is."""
+    world = with_live_keys()
+    earlier = world.storage.crashed()
+    come_and_go(world, DEAD["after"][:20])
+    commit(world, [Delete(key) for key in LIVE[:60]])
+    index_all(world)
+    earlier.write_now(list(world.storage.iterate(SPANS, family_end(SPANS))), sync=True)
+    assert scanned(Space.load(earlier), *RANGE) == LIVE
+
+
+@pytest.mark.usefixtures("small_spans")
+@pytest.mark.parametrize("fault", ["does not list the live key", "lacks the deletion"])
+def test_scrub_finds_a_span_that_would_hide_a_key(fault: str) -> None:
+    world = with_live_keys()
+    come_and_go(world, DEAD["between"])
+    assert not scrubbed(world.storage)
+    span = next(span for span in spans.read_spans(world.storage) if span.keys)
+    if "live" in fault:
+        span.keys = span.keys and span.keys[1:]
+    else:
+        span.deleted_at = 0
+    world.storage.write_now([(spans.span_key(span.start), spans.pack_span(span))], sync=True)
+    errors = scrubbed(world.storage)
+    assert errors and all(fault in error for error in errors)
