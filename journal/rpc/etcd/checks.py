@@ -22,30 +22,33 @@ Operation = pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequ
 
 
 def operations(branch: Sequence[pb.RequestOp]) -> list[Operation]:
-    kinds = [op.WhichOneof("request") for op in branch]
-    if None in kinds:
-        raise Error.NO_KEY.failure()
-    return [getattr(op, str(kind)) for op, kind in zip(branch, kinds, strict=True)]
+    try:
+        return [getattr(op, op.WhichOneof("request")) for op in branch]
+    except TypeError:  # an operation of no kind
+        raise Error.NO_KEY.failure() from None
 
 
 def check(request: Operation) -> None:
-    if isinstance(request, pb.TxnRequest):
-        _check_count(request)
+    longest = _longest_branch(request) if isinstance(request, pb.TxnRequest) else 1
     _check(request, OPERATIONS_MAX)
-    if isinstance(request, pb.TxnRequest):
+    if longest > 1:  # it takes two operations to write a key twice
         _written([request])
     if not isinstance(request, pb.RangeRequest) and request.ByteSize() > REQUEST_BYTES_MAX:
         raise Error.TOO_LARGE.failure()
 
 
-def _check_count(request: pb.TxnRequest) -> None:
-    unseen, count = [request], 0
+def _longest_branch(request: pb.TxnRequest) -> int:
+    """Return the length of the longest branch at any depth. Raises if all are over ``NESTED_MAX``."""
+    unseen, count, longest = [request], 0, 0
     while unseen:
         txn = unseen.pop()
-        count += len(txn.compare) + len(txn.success) + len(txn.failure)
+        success, failure = txn.success, txn.failure
+        count += len(txn.compare) + len(success) + len(failure)
         if count > NESTED_MAX:
             raise Error.TOO_MANY_OPERATIONS.failure()
-        unseen += [op.request_txn for op in (*txn.success, *txn.failure) if op.HasField("request_txn")]
+        longest = max(longest, len(success), len(failure))
+        unseen += [op.request_txn for op in (*success, *failure) if op.HasField("request_txn")]
+    return longest
 
 
 def _check(request: Operation, operations_max: int) -> None:

@@ -46,6 +46,8 @@ class _Session:
         self._unanswered: OrderedDict[int, None] = OrderedDict()
         self._batch: list[_Waiting] = []
         self._batch_bytes = 0
+        self._has_company = True
+        """False if the last batch had one offer, so that the next is not worth waiting for a second."""
 
     @property
     def _acked(self) -> int:
@@ -59,9 +61,9 @@ class _Session:
     def add(self, offer: Offer, caller: Caller) -> asyncio.Future[Verdict | JournalError]:
         loop = self._edge.loop
         waiting = _Waiting(self._next, pack_offer(self._next, offer), loop.create_future())
+        is_alone = offer.at == DEFERRED_AT or not (self._has_company or self._unanswered)
         self._unanswered[self._next] = None
         self._next += 1
-        is_alone = offer.at == DEFERRED_AT
         if (
             is_alone
             or self._batch_bytes + len(waiting.packed) > BATCH_BYTES
@@ -70,7 +72,8 @@ class _Session:
             self._flush()
         if not self._batch:
             self._caller = caller
-            loop.call_soon(self._flush)
+            if not is_alone:
+                loop.call_soon(self._flush)
         self._batch.append(waiting)
         self._batch_bytes += len(waiting.packed)
         if is_alone:
@@ -80,6 +83,7 @@ class _Session:
     def _flush(self) -> None:
         batch, self._batch, self._batch_bytes = self._batch, [], 0
         if batch:
+            self._has_company = len(batch) > 1
             self._submit(batch, self._edge.node.space.revision, self._caller)
 
     def _submit(self, batch: list[_Waiting], base: int, caller: Caller) -> None:
