@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from typing import Final, TypeVar
 
 from journal.errors import JournalError, OfferInvalid, Overloaded, Unavailable
@@ -18,7 +17,6 @@ from journal.rpc.etcd import keys
 from journal.rpc.etcd.errors import Error, over_limit, translated
 from journal.rpc.etcd.offers import Offers
 from journal.rpc.etcd.plan import LABEL
-from journal.rpc.etcd.ranges import Budget
 from journal.rpc.etcd.view import STEP_KEYS, View
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb import journal_pb2
@@ -32,8 +30,10 @@ RETRY_S: Final = 7.0
 """Time limit for retrying a request whose offers keep conflicting with other writes."""
 LONG_READS_MAX: Final = 4
 """Limit on concurrent reads of over ``STEP_KEYS`` keys. Each may hold a whole response in memory."""
-LONG_READS_BEGUN_MAX: Final = 256
-"""Limit on multi-page reads, running and queued together. A queued one holds its first page in memory."""
+LONG_READS_HOLDING_MAX: Final = 32
+"""Multi-page reads that keep their first page in memory while queued. Later ones drop it, and start again."""
+LONG_READS_BEGUN_MAX: Final = 2_048
+"""Limit on multi-page reads, running and queued together."""
 LONG_READ_S: Final = 15.0
 """Timeout of a long read, queueing included: a JSON gateway client may have disconnected unnoticed."""
 LARGE_BYTES: Final = 128 * 1024
@@ -108,14 +108,28 @@ class Backend:
         offer = Offer((), reads=(keys.COMPACTED,), label=LABEL)
         self.node.submit(pack_nameless([offer], 0), reply, None, forward=True)
 
-    async def run(self, steps: Steps[T], budget: Budget | None = None, *, is_scan: bool = False) -> T:
-        """Run the generator ``steps`` to its end, yielding to the event loop between steps; return its value.
-        After a multi-step run, also wait for send buffer space for what ``steps`` spent of ``budget``."""
+    async def run(
+        self,
+        begin: Callable[[], Steps[T]],
+        size_of: Callable[[T], int] | None = None,
+        *,
+        is_scan: bool = False,
+    ) -> T:
+        """Run the generator that ``begin`` makes to its end, yielding to the event loop between steps, and
+        return its value. After a multi-step run, also wait for send buffer space for that value's size."""
         results: list[T] = []
-        if is_scan:  # later steps are limited by ``LONG_READS_MAX``
-            await self.edge.read_in_share(0, partial(_run_steps, steps, results))
-        else:
+        steps = begin()
+
+        def first_step() -> None:
+            nonlocal steps
             _run_steps(steps, results)
+            if not results and self._long_reads_begun >= LONG_READS_HOLDING_MAX:
+                steps = begin()
+
+        if is_scan:  # later steps are limited by ``LONG_READS_MAX``
+            await self.edge.read_in_share(0, first_step)
+        else:
+            first_step()
         if not results:
             try:
                 with self._counted_as_long():
@@ -124,7 +138,7 @@ class Backend:
                             await asyncio.sleep(0)
                             self.node.check_readable()
                             _run_steps(steps, results)
-                        await self.await_buffer_space(budget.used if budget else 0)
+                        await self.await_buffer_space(size_of(results[0]) if size_of else 0)
             except TimeoutError:
                 raise Unavailable(f"the read took over {LONG_READ_S:g} s") from None
         return results[0]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+from operator import itemgetter
 from typing import Any
 
 from journal.errors import JournalError
@@ -19,6 +21,7 @@ from journal.rpc.etcd.results import Results
 from journal.rpc.etcd.view import View, fill
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.policy import Caller
+from journal.space.work import Steps
 
 _RESPONSES = {
     pb.RangeRequest: pb.RangeResponse,
@@ -26,6 +29,7 @@ _RESPONSES = {
     pb.DeleteRangeRequest: pb.DeleteRangeResponse,
     pb.TxnRequest: pb.TxnResponse,
 }
+_SIZE = itemgetter(1)
 _PLAIN_GET_FIELDS = frozenset(("key", "serializable"))
 PLAIN_TRIES = 2
 """After this many conflicts, a Txn's compares are evaluated at the leader (``journal.intake.compares``)."""
@@ -54,9 +58,8 @@ class Kv:
         is_local = bool(reads) and all(read.serializable for read in reads or ())
         view = await backend.current(linearizable=not is_local) if is_current else backend.view()
         while True:
-            plan = Plan(view, splits=splits)
             try:
-                action = await backend.run(plan.decide(request))
+                plan, action = await backend.run(partial(_planned, request, view, splits))
                 offer = plan.offer
             except CallFailed:
                 if is_current:
@@ -75,7 +78,8 @@ class Kv:
                 splits = splits or verdict.reason is Reason.LIMIT
                 view = await backend.after_conflict(verdict, began)
             elif is_current:
-                return await self._response(request, action, view, view.revision)
+                is_scan = any(read.range_end for read in reads or ())
+                return await self._response(request, action, view, view.revision, is_scan=is_scan)
             else:
                 view = await backend.current()
             is_current = True
@@ -102,12 +106,15 @@ class Kv:
             why = f"committed at revision {revision}, but the response is over {self._bytes_max} bytes"
             raise over_limit(why) from None
 
-    async def _response(self, request: Operation, action: Action, before: View, revision: int) -> Any:
-        response: Any = _RESPONSES[type(request)]()
-        is_scan = any(read.range_end for read in _reads(request) or ())
-        budget = Budget(self._bytes_max)
-        steps = Results(before, self._counts, budget).write(action, response)
-        await self._backend.run(steps, budget, is_scan=is_scan)
+    async def _response(
+        self, request: Operation, action: Action, before: View, revision: int, *, is_scan: bool = False
+    ) -> Any:
+        def build() -> Steps[tuple[Any, int]]:
+            response, budget = _RESPONSES[type(request)](), Budget(self._bytes_max)
+            yield from Results(before, self._counts, budget).write(action, response)
+            return response, budget.used
+
+        response, _size = await self._backend.run(build, _SIZE, is_scan=is_scan)
         self._backend.sign(response.header, revision)
         return response
 
@@ -129,6 +136,11 @@ class Kv:
                 backend.sign(response.header, verdict)
                 return response
             view = await backend.after_conflict(verdict, began)
+
+
+def _planned(request: Operation, view: View, splits: bool) -> Steps[tuple[Plan, Action]]:
+    plan = Plan(view, splits=splits)
+    return plan, (yield from plan.decide(request))
 
 
 def _reads(request: Operation) -> list[pb.RangeRequest] | None:

@@ -150,7 +150,7 @@ class Leases:
         backend = self._backend
         backend.check_may_read(caller)
         view = await backend.current()
-        response = await backend.run(_listed(view))
+        response = await backend.run(lambda: _listed(view))
         backend.sign(response.header, view.revision)
         return response
 

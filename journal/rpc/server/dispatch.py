@@ -463,7 +463,13 @@ class Dispatcher:
     def _start_task(self, call: Call, work: Callable[[], Awaitable[None]]) -> None:
         self._calls.add(call)
         call.work = self._edge.loop.create_task(self._run(call, work))
-        call.work.add_done_callback(lambda _work: self._calls.discard(call))
+        call.work.add_done_callback(partial(self._end_task, call))
+
+    def _end_task(self, call: Call, _work: object) -> None:
+        self._calls.discard(call)
+        # A cancelled task keeps its handler's frames, which refer to the call. In a cycle, their responses
+        # would stay in memory until the next garbage collection.
+        call.work = None
 
     async def _run(self, call: Call, work: Callable[[], Awaitable[None]]) -> None:
         try:

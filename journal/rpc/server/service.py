@@ -6,11 +6,10 @@ import asyncio
 import os
 import random
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import fields
 from functools import partial
 from itertools import accumulate, count
-from typing import NamedTuple
 
 from journal.errors import (
     InvalidRequest,
@@ -47,6 +46,8 @@ from journal.snapshots.serve import SnapshotPart
 from journal.status import PeerStatus
 from journal.types import NodeId, Revision, Slot
 
+GROWING_SCANS_MAX = 32
+"""Limit on the Scan calls that hold a partial page in memory. Further ones end their page after one step."""
 _FEW_KEYS = 16
 """A Get with at most this many keys does not queue behind scans."""
 _SCAN_STEP_KEYS = 2_000
@@ -59,11 +60,34 @@ _PEER_FIELDS = [field.name for field in fields(PeerStatus)]
 _RANDOM = random.SystemRandom()
 
 
-class _ScanPart(NamedTuple):
-    revision: Revision
-    page: Page
-    next: bytes | None
-    is_last: bool
+class _Scan:
+    """The progress through one page of a scan, which is read in parts. It holds no records."""
+
+    def __init__(self, edge: Edge, request: pb.ScanRequest, pick_revision: Callable[[], Revision]) -> None:
+        limits = edge.node.config.limits
+        self._edge, self._end, self._pick_revision = edge, request.range.end, pick_revision
+        self._keys_left = min(request.limit_keys or limits.scan_keys_max, limits.scan_keys_max)
+        self._bytes_left = min(request.limit_bytes or limits.scan_bytes_max, limits.scan_bytes_max)
+        self.revision: Revision | None = None
+        """The first part picks it, so that queueing for that part risks no compaction."""
+        self.position: bytes | None = request.range.start
+        self.is_done = False
+
+    def read(self) -> Page:
+        """Return the next part."""
+        assert self.position is not None
+        if self.revision is None:
+            self.revision = self._pick_revision()
+        step = min(self._keys_left, _SCAN_STEP_KEYS)
+        page, self.position = self._edge.node.space.page(
+            self.position, self._end, self.revision, step, self._bytes_left
+        )
+        self._keys_left -= len(page)
+        self._bytes_left -= page.size()
+        self._edge.shares.scans.charge_sending(page.size())
+        is_full = self._keys_left <= 0 or self._bytes_left <= 0 or 0 < len(page) < step
+        self.is_done = self.position is None or is_full
+        return page
 
 
 class Service:
@@ -72,6 +96,7 @@ class Service:
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
         self._node = edge.node
+        self._growing_scans: set[_Scan] = set()
 
     # -- reads ----------------------------------------------------------------------------
 
@@ -102,69 +127,47 @@ class Service:
         return pb.GetReply(revision=revision, records=records, history=self._node.history)
 
     async def scan(self, request: pb.ScanRequest, _caller: Caller) -> pb.ScanReply:
-        parts, page = await self._begin_scan(request), Page()
+        scan, page = await self._begin_scan(request), Page()
 
         def read() -> pb.ScanReply | None:
-            part = next(parts)
-            page.extend(part.page)
-            return self._scan_reply(request, part.revision, page, part.next) if part.is_last else None
+            page.extend(scan.read())
+            if page and len(self._growing_scans) < GROWING_SCANS_MAX:
+                self._growing_scans.add(scan)
+            is_cut = bool(page) and scan not in self._growing_scans
+            return self._scan_reply(request, scan, page) if scan.is_done or is_cut else None
 
         steps, reply = count(), None
-        while reply is None:
-            reply = await self._edge.read_in_share(next(steps), read)
-            await asyncio.sleep(0)
+        try:
+            while reply is None:
+                reply = await self._edge.read_in_share(next(steps), read)
+                await asyncio.sleep(0)
+        finally:
+            self._growing_scans.discard(scan)
         return reply
 
     async def scan_in_parts(self, request: pb.ScanRequest, writer: Writer) -> None:
-        parts = await self._begin_scan(request)
+        scan = await self._begin_scan(request)
 
-        def read() -> tuple[pb.ScanReply, bool]:
-            part = next(parts)
-            return self._scan_reply(request, part.revision, part.page, part.next), part.is_last
+        def read() -> bytes:
+            return self._scan_reply(request, scan, scan.read()).SerializeToString()
 
-        sending: asyncio.Future[None] | None = None
-        steps, is_last = count(), False
-        try:
-            while not is_last:
-                reply, is_last = await self._edge.read_in_share(next(steps), read)
-                if sending is not None:
-                    await sending
-                sending = asyncio.ensure_future(writer.write(reply))
-                for _ in range(_TURNS_BETWEEN_PARTS):  # the write starts, and overlaps with the next read
-                    await asyncio.sleep(0)
-        finally:
-            if sending is not None:
-                await _wait_for_write(sending)
-        assert sending is not None
-        await sending
+        # No part is read ahead: a client that does not read holds only the one that the dispatcher counts.
+        for step in count():
+            await writer.write(await self._edge.read_in_share(step, read))
+            if scan.is_done:
+                return
+            for _ in range(_TURNS_BETWEEN_PARTS):
+                await asyncio.sleep(0)
 
-    async def _begin_scan(self, request: pb.ScanRequest) -> Iterator[_ScanPart]:
+    async def _begin_scan(self, request: pb.ScanRequest) -> _Scan:
         check_range("range", request.range.start, request.range.end, KEY_BYTES_MAX)
         at = Revision(request.at) if request.HasField("at") else None
         await self._await_barrier(at, request.consistency, request.at_least)
-        return self._scan(request, at)
+        return _Scan(self._edge, request, partial(self._readable, at))
 
-    def _scan(self, request: pb.ScanRequest, at: Revision | None) -> Iterator[_ScanPart]:
-        """Read a page in parts. The first part picks the revision, so queueing for it risks no compaction."""
-        limits, space = self._node.config.limits, self._node.space
-        revision, end = self._readable(at), request.range.end
-        keys = min(request.limit_keys or limits.scan_keys_max, limits.scan_keys_max)
-        bytes_left = min(request.limit_bytes or limits.scan_bytes_max, limits.scan_bytes_max)
-        position: bytes | None = request.range.start
-        while position is not None:
-            step = min(keys, _SCAN_STEP_KEYS)
-            page, position = space.page(position, end, revision, step, bytes_left)
-            size = page.size()
-            keys, bytes_left = keys - len(page), bytes_left - size
-            self._edge.shares.scans.charge_sending(size)
-            is_last = position is None or keys <= 0 or bytes_left <= 0 or 0 < len(page) < step
-            yield _ScanPart(revision, page, position, is_last)
-
-    def _scan_reply(
-        self, request: pb.ScanRequest, revision: Revision, page: Page, position: bytes | None
-    ) -> pb.ScanReply:
+    def _scan_reply(self, request: pb.ScanRequest, scan: _Scan, page: Page) -> pb.ScanReply:
         """Return a page in the form that ``request`` asks for."""
-        reply = pb.ScanReply(revision=revision, next=position, history=self._node.history)
+        reply = pb.ScanReply(revision=scan.revision, next=scan.position, history=self._node.history)
         if request.columns:
             reply.columns = page.pack(keys_only=request.keys_only)
         else:
@@ -394,10 +397,3 @@ def _new_lease(caller: Caller) -> int:
     if caller.identity is not None:
         return caller.identity.new_lease(_RANDOM)
     return _RANDOM.getrandbits(LEASE_ID_BITS) | 1
-
-
-async def _wait_for_write(sending: asyncio.Future[None]) -> None:
-    """Wait for a write to succeed or fail: the call must not be ended before that."""
-    await asyncio.wait([sending])
-    if not sending.cancelled():
-        sending.exception()

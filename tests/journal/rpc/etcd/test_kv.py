@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from queue import Queue
 
 import grpc
@@ -228,7 +229,7 @@ def test_node_configured_with_a_1_mib_offer_or_batch_limit_passes_validation():
 @on_a_node
 def test_writing_a_key_twice_in_a_transaction_is_refused(node):
     put, delete = pb.PutRequest(key=b"b"), pb.DeleteRangeRequest(key=b"a", range_end=b"\0")
-    for branch in ([put, delete], [txn(success=[put]), txn(failure=[delete])]):
+    for branch in ([put, delete], [txn(success=[put]), txn(failure=[delete])], [txn(failure=[put, put])]):
         assert "duplicate key" in node.etcd.outcome(txn(success=branch))[1]
 
 
@@ -347,6 +348,52 @@ def test_etcd_keep_alive_streams_are_limited_separately_from_native_streams(node
         next(keep_alive(iter([request])))
     more.put(None)
     assert not [*first] and next(keep_alive(iter([request]))).TTL
+
+
+@guest
+async def test_lone_writes_are_submitted_at_once_and_concurrent_ones_together():
+    async with served() as here:
+        real, sizes = here.node.submit, []
+
+        def counted(data, *arguments, **options):
+            sizes.append(len(msgpack.unpackb(data)[3]))
+            real(data, *arguments, **options)
+
+        async def rounds():
+            shared, at_once = offers.Offers(here.server.edge), []
+            for count in (1, 1, 3, 3):
+                before, offer = len(sizes), Offer((Put(b"a", b""),))
+                writes = [asyncio.ensure_future(shared.submit(offer, NOBODY)) for _ in range(count)]
+                await asyncio.sleep(0)
+                at_once.append(len(sizes) - before)
+                await asyncio.gather(*writes)
+            return at_once
+
+        here.node.submit = counted
+        assert (await bridge.host().run(rounds), sizes) == ([0, 1, 1, 0], [1, 1, 1, 2, 3])
+
+
+@guest
+async def test_only_a_few_queued_long_reads_hold_what_they_have_read():
+    holding, counts = set(), []
+
+    def read(number):
+        holding.add(number)
+        try:
+            for _ in range(3):
+                counts.append(len(holding))
+                yield view.STEP_KEYS
+            return number
+        finally:
+            holding.remove(number)
+
+    async def many():
+        shared = backend.Backend(here.server.edge)
+        return await asyncio.gather(*(shared.run(partial(read, number)) for number in range(300)))
+
+    async with served() as here:
+        assert await bridge.host().run(many) == list(range(300))
+    assert max(counts) == backend.LONG_READS_HOLDING_MAX + 1
 
 
 @guest

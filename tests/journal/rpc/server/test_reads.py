@@ -250,9 +250,9 @@ class Unread:
     def __init__(self) -> None:
         self.writing: list[tuple[pb.ScanReply, asyncio.Future[None]]] = []
 
-    async def write(self, reply: pb.ScanReply) -> None:
+    async def write(self, message: bytes) -> None:
         read: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.writing.append((reply, read))
+        self.writing.append((pb.ScanReply.FromString(message), read))
         await read
 
     async def let(self) -> pb.ScanReply:
@@ -271,7 +271,7 @@ async def turns() -> None:
 
 
 @guest
-async def test_scan_reads_only_one_part_ahead_of_the_one_being_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_scan_reads_no_part_ahead_of_the_one_being_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     async with served() as here:
         await six_keys_in_three_parts(here, monkeypatch)
         space, plain = here.node.space, here.node.space.page
@@ -287,7 +287,7 @@ async def test_scan_reads_only_one_part_ahead_of_the_one_being_sent(monkeypatch:
             context: Any = Unread()
             request = pb.ScanRequest(range=pb.Range(), consistency=pb.CONSISTENCY_LOCAL)
             serving = asyncio.ensure_future(Service(here.server.edge).scan_in_parts(request, context))
-            for number, more in ((0, [b"", b"k2"]), (2, [b"", b"k2", b"k4"]), (4, [b"", b"k2", b"k4"])):
+            for number, more in ((0, [b""]), (2, [b"", b"k2"]), (4, [b"", b"k2", b"k4"])):
                 await turns()
                 assert asked_for == more
                 assert [record.key for record in (await context.let()).records] == [
