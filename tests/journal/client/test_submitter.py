@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from journal.client import Journal, OfferRejected, OffersUnresolved, OfferUnknown, connect
+from journal.client import ClientConfig, Journal, OfferRejected, OffersUnresolved, OfferUnknown, connect
 from journal.client import submitter as submitter_module
 from journal.client.pending import Pending
 from journal.connection import LOCAL, NotSent
@@ -231,6 +231,17 @@ async def test_first_redirect_to_the_leader_is_followed_without_backoff(autojump
             await journal.put(b"a", b"")
             assert trio.current_time() - before < 6 * LATENCY_S, "the first redirect waits for nothing"
     assert set(cluster.journal.applied.values()) == {1}
+
+
+async def test_redirected_message_is_not_overtaken_by_one_that_waits_for_the_leader(
+    autojump_clock: object,
+) -> None:
+    for _ in range(12):  # trio runs the two tasks in either order
+        cluster = FakeCluster()
+        cluster.lead("n3:1")
+        config = ClientConfig(message_offers_max=1)
+        async with connect(["n1:1"], connector=cluster, config=config) as journal:
+            assert await journal.offer_many([put(b"a"), put(b"b")]) == [1, 2]
 
 
 async def test_redirect_to_a_leader_outside_the_configured_endpoints_is_followed(
