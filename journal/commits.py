@@ -87,17 +87,19 @@ def commits(slot: Slot, entry: bytes, outcome: bytes) -> list[Commit]:
     """Return the commits of ``slot`` in revision order. Raises ``ProtocolViolation``."""
     if kind_of(entry) != KIND_OFFERS:
         return []
-    head = outcome_head(outcome)
-    if head.after == head.before:
+    if len(outcome) < OUTCOME_HEAD.size:
+        raise ProtocolViolation("outcome record is too short")
+    _chain, revision, after = OUTCOME_HEAD.unpack_from(outcome)
+    if after == revision:
         return []
-    not_applied, computed = msgpack.unpackb(head.body, use_list=False)
+    not_applied, computed = msgpack.unpackb(outcome[OUTCOME_HEAD.size :], use_list=False)
     time_ms, batches = unpack_offers(entry)
-    results = {(batch, offer, mutation): result for batch, offer, mutation, result in computed}
-    revision: int = head.before
+    results = {result[:3]: result[3] for result in computed} if computed else {}
     new = tuple.__new__  # twice as fast as the constructor of a named tuple
     slot_commits: list[Commit] = []
     for batch_index, (client, _acked, _base, offers) in enumerate(batches):
-        skipped = {index for index, _verdict in not_applied[batch_index]}
+        verdicts = not_applied[batch_index]
+        skipped = {index for index, _verdict in verdicts} if verdicts else ()
         for index, offer in enumerate(offers):
             if index in skipped:
                 continue
@@ -108,7 +110,7 @@ def commits(slot: Slot, entry: bytes, outcome: bytes) -> list[Commit]:
             else:
                 changes = _changes(mutations, batch_index, index, results)
             slot_commits.append(new(Commit, (revision, slot, time_ms, client, offer[0], offer[1], changes)))
-    if revision != head.after:
+    if revision != after:
         raise ProtocolViolation(f"slot {slot}: entry and outcome record do not match")
     return slot_commits
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Generic, TypeVar
 
 K = TypeVar("K")
@@ -20,9 +20,9 @@ class LruCache(Generic[K, V]):
         self._on_evicted = on_evicted
         self._entries: OrderedDict[K, tuple[V, int]] = OrderedDict()
 
-    def items(self) -> Iterator[tuple[K, V]]:
-        """Yield the entries, without marking them as used."""
-        return ((key, entry[0]) for key, entry in self._entries.items())
+    def items(self) -> list[tuple[K, V]]:
+        """Return the entries, without marking them as used."""
+        return [(key, entry[0]) for key, entry in self._entries.items()]
 
     def get(self, key: K) -> V | None:
         entry = self._entries.get(key)

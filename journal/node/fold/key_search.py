@@ -19,7 +19,7 @@ from journal.space import Space
 from journal.space.record import MODIFIED, PAYLOAD
 from journal.types import Revision
 
-CHANGE_COST: Final = 20
+CHANGE_COST: Final = 64
 """The cost of finding one change and reading its slot. Scanning one record costs 1, and so does one revision
 in a pass over the log."""
 ROWS_TOGETHER: Final = 16

@@ -39,7 +39,7 @@ OFFERS_READ_BYTES_MAX, SLOT_READ_BYTES = 16 * 1024 * 1024, 4096
 
 NEAR_BYTES_MAX = 32 * 1024
 """A filtered tail that lags by at most this much reads all commits, which costs less than indexing them."""
-SEARCH_COST_MIN, SEARCH_COST_MAX = 256, 200_000
+SEARCH_COST_MIN, SEARCH_COST_MAX = 256, 100_000
 """Bounds on what a tail may spend on its keys' records (``key_search``). Between them, all lagging tails
 together may spend half the cost of a pass over the log, which they would share."""
 SEARCH_STEP_COST = 1_000
@@ -78,6 +78,9 @@ class TailHub:
         self._index = self._new_index()
         self._lagging: dict[Watch, KeySearch | bool] = {}
         """The filtered tails that are catching up. Each has its search, or whether it may begin one."""
+        self._searched = 0
+        """What searches have spent on changes since one last gave way to the index. Tails that arrive one
+        after another would otherwise each find a search cheaper, and together pay for many passes."""
         self.mentions: dict[bytes, Callable[[], None]] = {}
         """Callbacks to run when an entry contains the given bytes anywhere, or a snapshot is installed. For
         rarely written keys: unlike a watch, this adds no per-key cost to other offers."""
@@ -248,6 +251,8 @@ class TailHub:
         recent = self._recent
         if not recent or first < recent[0].first:
             return first > self._space.revision
+        if first >= recent[-1].first:
+            return bytes_max >= 0
         return recent[-1].offset - recent[self._position_of(first)].offset <= bytes_max
 
     def take(
@@ -281,13 +286,14 @@ class TailHub:
             if search is False or self._index.covers(Revision(step.after + 1)):
                 return False
             search = KeySearch(self._space, watch.ranges, step.after)
-        allowance = min(search.through - step.after, SEARCH_COST_MAX) // (2 * len(self._lagging))
-        cost_max = max(allowance, SEARCH_COST_MIN)
+        allowance = min((search.through - step.after) // 2 - self._searched, SEARCH_COST_MAX)
+        cost_max = max(allowance // len(self._lagging), SEARCH_COST_MIN)
         self._lagging[watch] = False  # unless the search succeeds
         try:
             if not search.is_ready:
                 search.scan(min(cost_max, search.cost + SEARCH_STEP_COST))
                 if search.cost > cost_max:
+                    self._searched = 0
                     return False
             if search.is_ready:
                 self._visit(search, watch.interest, step)
@@ -306,6 +312,7 @@ class TailHub:
                 return
             step.add(*interest.of([commit]))
             step.work += CHANGE_COST
+            self._searched += CHANGE_COST
             if step.is_over or not step.may_decode:
                 return
         step.last = min(search.through, step.until)

@@ -17,7 +17,7 @@ from journal.rpc.etcd.errors import over_limit
 from journal.rpc.etcd.view import RESPONSE_BYTES_MAX, fill
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record, Space
-from journal.space.record import CREATED, MODIFIED, VERSION
+from journal.space.record import CREATED, MODIFIED, ORDINAL, VERSION, Stored
 from journal.types import Revision
 from journal.util.lazy import dataclass
 from journal.util.lru import LruCache
@@ -71,14 +71,32 @@ class Response(NamedTuple):
     size: int
     fragment: bool
     """True if the next response has more events of revision ``last``."""
+    seen: int = 0
+    """If this is the only response for its chunk, the cursor after the chunk; else 0."""
+
+
+@dataclass(slots=True)
+class Cursor:
+    """The last revision in which a watch saw a change of its keys; 0 if that is unknown."""
+
+    revision: int = 0
 
 
 @dataclass(slots=True)
 class _Latest:
-    """Some keys' records as of a watch's position; None for a deleted key."""
+    """The records of some keys that will change again, as of a watch's position; None for a deleted key."""
 
     records: dict[bytes, Record | None]
     size: int = 0
+
+    def put(self, key: bytes, record: Record | None) -> None:
+        self.records[key] = record
+        self.size += ENTRY_BYTES + len(key) + (len(record.value) if record else 0)
+
+    def pop(self, key: bytes) -> Record | None:
+        record = self.records.pop(key)
+        self.size -= ENTRY_BYTES + len(key) + (len(record.value) if record else 0)
+        return record
 
 
 class Events:
@@ -91,19 +109,40 @@ class Events:
         self._old: dict[tuple[int, bytes, bool], bytes] = {}
         self._young_bytes = 0
         self._latest: LruCache[tuple[keys.Span, bool, int], _Latest] = LruCache(LATEST_BYTES_MAX)
-        """By key range, ``prev_kv`` and position. The next watch to read from there takes the entry along."""
+        """By key range, ``prev_kv`` and cursor. The watch that builds the next event takes the entry."""
 
-    def responses(self, wanted: WatchSpec, chunk: TailChunk) -> Iterator[Response | None]:
+    def responses(self, wanted: WatchSpec, cursor: Cursor, chunk: TailChunk) -> Iterator[Response | None]:
         """Yield the responses for ``chunk``, and None between two new events, where the caller may pause.
 
-        Raises ``RevisionCompacted``, and ``CallFailed`` for a revision too large for one response.
+        A response holds the events of whole revisions, unless the watch allows fragments. Raises
+        ``RevisionCompacted``, and ``CallFailed`` for a revision too large for one response.
         """
-        (start, end), prev_kv = wanted.span, wanted.prev_kv
-        latest = self._latest.pop((wanted.span, prev_kv, chunk.first - 1)) or _Latest({})
-        records = latest.records
         events: list[bytes] = []
         first = last = Revision(0)
-        size, has_built = 0, False
+        size, is_whole = 0, True
+        for revision, event in self._events(wanted, cursor, chunk):
+            if event is None:
+                yield None
+                continue
+            if size >= MESSAGE_BYTES and (wanted.fragment or revision != last):
+                yield Response(first, last, events, size, fragment=revision == last)
+                events, size, is_whole = [], 0, False
+            first, last = first if events else revision, revision
+            events.append(event)
+            size += len(event)
+            if size > RESPONSE_BYTES_MAX:
+                why = f"the events of revision {revision} are over {RESPONSE_BYTES_MAX} bytes"
+                raise over_limit(f"{why}: watch with fragment")
+        if events:
+            yield Response(first, last, events, size, fragment=False, seen=cursor.revision if is_whole else 0)
+
+    def _events(
+        self, wanted: WatchSpec, cursor: Cursor, chunk: TailChunk
+    ) -> Iterator[tuple[Revision, bytes | None]]:
+        (start, end), wanted_first, puts, deletes, prev_kv, _fragment = wanted
+        # The caller may stop at any event, and read again from any revision of the chunk.
+        seen, cursor.revision = cursor.revision if cursor.revision < chunk.first else 0, 0
+        latest: _Latest | None = None
         for commit in chunk.commits:
             revision = commit.revision
             for change in commit.changes:
@@ -111,56 +150,58 @@ class Events:
                 if not start <= key < end:
                     continue
                 name = revision, key, prev_kv
-                if revision < wanted.first or not (wanted.deletes if value is None else wanted.puts):
+                if revision < wanted_first or not (deletes if value is None else puts):
                     event: bytes | None = b""
                 elif (event := self._young.get(name)) is None:
                     event = self._old.get(name)
                 if event is None:
-                    if has_built:
-                        yield None
-                    event, has_built = self._build(revision, change, prev_kv, latest), True
-                elif records and key in records:
-                    latest.size -= _size(key, records.pop(key))
-                if not event:
-                    continue
-                if size >= MESSAGE_BYTES and (wanted.fragment or revision != last):
-                    yield Response(first, last, events, size, fragment=revision == last)
-                    events, size = [], 0
-                first, last = first if events else revision, revision
-                events.append(event)
-                size += len(event)
-                if size > RESPONSE_BYTES_MAX:
-                    why = f"the events of revision {revision} are over {RESPONSE_BYTES_MAX} bytes"
-                    raise over_limit(f"{why}: watch with fragment")
-        if records and chunk.last < self._space.revision and latest.size <= LATEST_BYTES_MAX:
-            self._latest.put((wanted.span, prev_kv, chunk.last), latest, latest.size)
-        if events:
-            yield Response(first, last, events, size, fragment=False)
+                    if latest is not None:
+                        yield revision, None
+                    elif seen == revision or not (latest := self._latest.pop((wanted.span, prev_kv, seen))):
+                        latest = _Latest({})
+                    event = self._build(revision, change, prev_kv, latest)
+                elif latest is not None and key in latest.records:
+                    latest.pop(key)
+                seen = revision
+                if event:
+                    yield revision, event
+        cursor.revision = seen
+        if latest and latest.records and latest.size <= LATEST_BYTES_MAX:
+            self._latest.put((wanted.span, prev_kv, seen), latest, latest.size)
 
     def _build(self, revision: Revision, change: Change, prev_kv: bool, latest: _Latest) -> bytes:
         """Encode and cache the event for ``change``; empty if there is none. Updates ``latest``."""
         key, value, lease = change
-        is_known, before = key in latest.records, latest.records.get(key)
-        if is_known:
-            latest.size -= _size(key, before)
-        elif prev_kv or value is None:
-            is_known, before = True, self._space.get(key, revision - 1)
-        response, record = pb.WatchResponse(), None
-        event = response.events.add()
-        if value is None:
-            event.type, event.kv.key, event.kv.mod_revision = event.DELETE, keys.outside(key), revision
+        current = self._space.versions.current(key)
+        self._space.versions.trim()
+        is_known, before = True, None
+        if key in latest.records:
+            before = latest.pop(key)
+        elif value is None or (prev_kv and (current[ORDINAL] > 1 or current[MODIFIED] != revision)):
+            before = self._space.get(key, revision - 1)
         else:
-            create, version = self._origin(key, revision, before, is_known=is_known)
-            record = Record(create, revision, version, lease, value)
-            fill(event.kv, key, record)
+            is_known = False
+        response = pb.WatchResponse()
+        event = response.events.add()
+        kv = event.kv
+        kv.key, kv.mod_revision = keys.outside(key), revision
+        if value is None:
+            event.type = event.DELETE
+        else:
+            origin = (
+                (revision, 1) if is_known and not before else self._origin(key, revision, before, current)
+            )
+            kv.create_revision, kv.version = origin
+            kv.lease, kv.value = lease, value
+        if current[MODIFIED] > revision:
+            if value is None:
+                latest.put(key, None)
+            else:
+                latest.put(key, Record(origin[0], revision, origin[1], lease, value if prev_kv else b""))
         if prev_kv and before is not None:
             fill(event.prev_kv, key, before)
-        if record is not None and not prev_kv:
-            record = Record(create, revision, version, lease, b"")
-        latest.records[key] = record
-        latest.size += _size(key, record)
         # Without either record, a single offer through the journal's own API put the key and deleted it.
-        encoded = b"" if record is None and before is None else response.SerializeToString()
+        encoded = b"" if value is None and before is None else response.SerializeToString()
         if self._young_bytes > ENCODED_BYTES_MAX // 2:
             self._old, self._young, self._young_bytes = self._young, {}, 0
         self._young[revision, key, prev_kv] = encoded
@@ -168,14 +209,10 @@ class Events:
         return encoded
 
     def _origin(
-        self, key: bytes, revision: Revision, before: Record | None, *, is_known: bool
+        self, key: bytes, revision: Revision, before: Record | None, current: Stored
     ) -> tuple[Revision, int]:
         """Return the create revision and the version that the put at ``revision`` gave to ``key``.
-        ``before`` is its previous record, if that ``is_known``."""
-        if is_known and before is None:
-            return revision, 1
-        self._space.versions.trim()
-        current = self._space.versions.current(key)
+        ``before`` is its previous record, if that is at hand."""
         if current[VERSION]:
             if current[MODIFIED] == revision:
                 return Revision(current[CREATED]), current[VERSION]
@@ -187,7 +224,3 @@ class Events:
         record = self._space.get(key, revision)
         assert record is not None, (key, revision)
         return record.create, record.version
-
-
-def _size(key: bytes, record: Record | None) -> int:
-    return ENTRY_BYTES + len(key) + (len(record.value) if record else 0)

@@ -16,13 +16,15 @@ from heapq import heapify, heappop, heappush
 from typing import Any, Final, NamedTuple
 
 from journal.errors import RevisionCompacted
+from journal.node.fold.tails import TailChunk
 from journal.node.fold.watches import Watch
 from journal.rpc.call import CallFailed
 from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.errors import Error
-from journal.rpc.etcd.events import Events, Response, WatchSpec
+from journal.rpc.etcd.events import Cursor, Events, Response, WatchSpec
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.edge import BidiStream
+from journal.rpc.server.runs import RUN_BYTES, Run, Runs
 from journal.rpc.server.shares import Share
 from journal.types import Revision
 from journal.util.lazy import dataclass
@@ -34,8 +36,6 @@ PROGRESS_TICKS: Final = 5
 """Interval between the progress notifications of an idle watch."""
 LEADERLESS_TICKS_MAX: Final = 3
 """Ticks without a leader after which a stream that requires one ends. An election takes less."""
-CHUNK_BYTES: Final = 256 * 1024
-"""Bytes of commits read for one watch before the next watch is served."""
 STEP_S: Final = 0.02
 """How long to build watch events before yielding. A time, not a count: each may need a disk read."""
 NO_WATCH: Final = -1
@@ -45,6 +45,7 @@ NO_WATCH: Final = -1
 class _Watcher:
     spec: WatchSpec
     watch: Watch
+    cursor: Cursor
     notifies: bool
     is_idle: bool = True
     """True if the watch has had no events since the last round of progress notifications."""
@@ -70,6 +71,7 @@ class Watches:
         self.backend = backend
         self.count = 0
         self.events = Events(backend.node.space)
+        self.runs: Runs[Response] = Runs(backend.node.tails, backend.node.space)
 
     async def serve(self, conversation: BidiStream, needs_leader: bool) -> None:
         self.backend.check_may_read(conversation.caller)
@@ -172,7 +174,7 @@ class _Stream:
         compacted = view.compacted()
         after = Revision(min(max(spec.first - 1, 0), view.revision))
         watch = self._hub.watch(spec.interest, partial(self._mark_behind, watch_id), after, [spec.span])
-        self._watchers[watch_id] = _Watcher(spec, watch, request.progress_notify)
+        self._watchers[watch_id] = _Watcher(spec, watch, Cursor(), request.progress_notify)
         self._watches.count += 1
         self._mark_behind(watch_id)
         await self._send(pb.WatchResponse(watch_id=watch_id, created=True))
@@ -244,8 +246,23 @@ class _Stream:
 
     def _read_chunk(self, watcher: _Watcher, share: Share) -> _Events:
         """Read a watch's next commits and start building events."""
-        chunk = self._hub.take(watcher.watch, CHUNK_BYTES, searches=share is self._edge.shares.catch_up)
-        return self._continue(self._watches.events.responses(watcher.spec, chunk), share)
+        runs, watch = self._watches.runs, watcher.watch
+        # What a watch with a start in the future sends depends on that start.
+        has_started = watch.first is not None and watcher.spec.first <= watch.first
+        content = watcher.spec._replace(first=0) if has_started else watcher.spec
+        if (run := runs.reuse(watch, content)) is not None:
+            watcher.cursor.revision = run.encoded.seen
+            return self._continue(iter([run.encoded]), share)
+        chunk = runs.take(watch, content, RUN_BYTES, searches=share is self._edge.shares.catch_up)
+        return self._continue(self._responses(watcher, content, chunk), share)
+
+    def _responses(
+        self, watcher: _Watcher, content: WatchSpec, chunk: TailChunk
+    ) -> Iterator[Response | None]:
+        for response in self._watches.events.responses(watcher.spec, watcher.cursor, chunk):
+            if response is not None and response.seen:
+                self._watches.runs.put(chunk.first, content, Run(chunk.last, response, response.size))
+            yield response
 
     def _continue(self, rest: Iterator[Response | None], share: Share) -> _Events:
         self._backend.node.check_readable()

@@ -73,6 +73,11 @@ class Share:
         self._orders = cycle(orders)
         self._waiting: OrderedDict[asyncio.Future[Any], _Step] = OrderedDict()
 
+    @property
+    def has_time(self) -> bool:
+        """True if ``submit`` would run a step at once, so that the caller may as well ``charge`` it."""
+        return not self._is_exhausted
+
     def submit(self, position: float, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run a step of the reader at revision ``position``: at once, if the slice has time left.
 

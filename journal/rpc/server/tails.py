@@ -1,9 +1,9 @@
 """The Tail handler: read, filter, send, wait. A tail holds only a position and one message.
 
 A slow client simply causes fewer reads (``journal.node.fold.tails``). Tails that keep up all send
-the same data at the same time, and so do those that catch up together, so the last few encoded chunks are
-cached. All reading and encoding is done within a time slice of the loop (``shares``), and large messages are
-paced (``send_budget``).
+the same data at the same time, and so do those that catch up together, so the last few encoded runs are
+cached (``runs``). All reading and encoding is done within a time slice of the loop (``shares``), and large
+messages are paced (``send_budget``).
 
 A filtered tail sleeps until a commit matches it (``journal.node.fold.watches``). Its client learns of the
 revisions in between from that message, or from a progress message, which tails send round-robin.
@@ -27,8 +27,8 @@ from journal.model.heartbeats import Heartbeats
 from journal.rpc.codec import pack_record
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import Edge, Writer
+from journal.rpc.server.runs import Run, Runs
 from journal.types import Revision
-from journal.util.lru import LruCache
 
 if TYPE_CHECKING:
     from journal.commits import Change, Commit
@@ -48,14 +48,6 @@ SILENCE_S_MAX = 3.0
 client that receives nothing eventually considers the node dead (``ClientConfig.tail_silence_max_s``)."""
 QUEUED_SILENCE_S = 1.0
 """A tail that waits this long for read time is sent an empty message, so that no client times out."""
-RUN_BYTES = 256 * 1024
-"""The commits that a tail reads at once. It shares none of its first run with tails that start elsewhere."""
-_ENCODED_BYTES_MAX, _ENCODED_RUNS_MAX = 16 * 1024 * 1024, 128
-"""Size of the cache of encoded runs of commits. Large runs must fit: after a delay all tails need the same
-one, and if each encoded it again, the next delay and the next run would be larger still."""
-_REUSE_BYTES_MIN = 64 * 1024
-"""A cached run of commits of this size is sent even if more has been committed since. Otherwise tails that
-are served at different times would each end their runs elsewhere, and share none."""
 _SNAPSHOT_KEYS = 500
 
 
@@ -64,14 +56,6 @@ class Piece(NamedTuple):
 
     last: Revision
     body: bytes
-
-
-class _Encoded(NamedTuple):
-    """A run of commits up to revision ``last``, encoded as messages; none if the tail's filter hides all."""
-
-    last: Revision
-    pieces: list[Piece]
-    size: int
 
 
 class _Form(IntEnum):
@@ -99,8 +83,9 @@ class Tails:
     def __init__(self, edge: Edge, heartbeats: Heartbeats | None = None) -> None:
         self._edge = edge
         self._heartbeats = heartbeats or Heartbeats()
-        self._encoded: LruCache[tuple[Revision, _Content], _Encoded] = LruCache(_ENCODED_BYTES_MAX)
-        """Cache of encoded runs, by their first revision."""
+        self._runs: Runs[list[Piece]] = Runs(edge.node.tails, edge.node.space)
+        self._last_header: tuple[tuple[object, ...], bytes] = (), b""
+        """The header encoded last, by its fields. All tails that keep up need the same one."""
         self._progress = _ProgressScheduler(edge)
         edge.closing.add_done_callback(lambda _closing: self._progress.wake_all())
 
@@ -135,6 +120,7 @@ class Tails:
             await self._follow(request, watch, waiter, progress_s, writer)
         finally:
             self._progress.leave(waiter)
+            waiter.close()
             node.tails.unwatch(watch)
 
     async def _follow(
@@ -171,17 +157,18 @@ class Tails:
         edge, first = self._edge, watch.first
         assert first is not None
         share, budget = edge.shares.for_reader(edge.node.tails, first), edge.send_budget
-        empty = partial(self._header, waiter.sent, waiter.sent)
-        reading = share.submit(first, partial(self._read, content, watch, share))
-        if not reading.done():
-            await self._await_share(reading, empty, progress_s, writer)
-        read_to, pieces, size = reading.result()
+        if share.has_time:
+            read_to, pieces, size = share.charge(partial(self._read, content, watch, share))
+        else:
+            reading = share.submit(first, partial(self._read, content, watch, share))
+            await self._await_share(reading, partial(self._idle_message, waiter), progress_s, writer)
+            read_to, pieces, size = reading.result()
+            del reading
         if not budget.admit(writer, size):
-            del reading, pieces
+            del pieces
             watch.note(first)
-            await self._await_share(
-                budget.wait(writer, writer.caller.address, size), empty, progress_s, writer
-            )
+            granted = budget.wait(writer, writer.caller.address, size)
+            await self._await_share(granted, partial(self._idle_message, waiter), progress_s, writer)
             return
         for last, body in pieces:
             message = self._header(waiter.sent, last) + body
@@ -196,38 +183,21 @@ class Tails:
             waiter.is_due = waiter.is_due or waiter.sent < read_to
             await asyncio.sleep(0)
 
-    def _read(self, content: _Content, watch: Watch, share: Share) -> _Encoded:
-        """Read and encode the next run of commits for a tail, unless the cache has one."""
-        node, first = self._edge.node, watch.first
-        hub, bytes_max = node.tails, node.config.limits.tail_message_bytes_max
-        assert first is not None
-        encoded = self._encoded.get((first, content))
-        is_reusable = encoded and (encoded.last == hub.revision or encoded.size >= _REUSE_BYTES_MIN)
-        if encoded and is_reusable and first > node.space.compacted:
-            hub.advance(watch, encoded.last)
-        else:
-            until = None if hub.is_within(first, _REUSE_BYTES_MIN) else self._next_boundary(first, content)
-            chunk = hub.take(watch, min(bytes_max, RUN_BYTES), until=until, searches=content.searches)
-            if encoded is None or encoded.last != chunk.last:
-                pieces = (
-                    list(_encode(chunk, content.wanted, content.form, bytes_max)) if chunk.commits else []
-                )
-                encoded = _Encoded(chunk.last, pieces, sum([len(piece.body) for piece in pieces]))
-                if pieces:
-                    size = max(encoded.size, _ENCODED_BYTES_MAX // _ENCODED_RUNS_MAX)
-                    self._encoded.put((first, content), encoded, size)
-        share.charge_sending(encoded.size)
-        return encoded
+    def _read(self, content: _Content, watch: Watch, share: Share) -> Run[list[Piece]]:
+        """Return a tail's next run of commits, encoded as messages; none if its filter hides them all."""
+        run = self._runs.reuse(watch, content)
+        if run is None:
+            bytes_max = self._edge.node.config.limits.tail_message_bytes_max
+            chunk = self._runs.take(watch, content, bytes_max, searches=content.searches)
+            pieces = list(_encode(chunk, content.wanted, content.form, bytes_max)) if chunk.commits else []
+            run = Run(chunk.last, pieces, sum([len(piece.body) for piece in pieces]))
+            if pieces:
+                self._runs.put(chunk.first, content, run)
+        share.charge_sending(run.size)
+        return run
 
-    def _next_boundary(self, first: Revision, content: _Content) -> Revision | None:
-        """Return the next revision at which a large cached run ends or after which one starts. A lagging tail
-        ends its own run there, and from then on shares those of the others."""
-        boundaries = [
-            Revision(start - 1) if start > first else run.last
-            for (start, run_content), run in self._encoded.items()
-            if run.last >= first and run.size >= _REUSE_BYTES_MIN and run_content == content
-        ]
-        return min(boundaries, default=None)
+    def _idle_message(self, waiter: _TailWaiter) -> bytes:
+        return self._header(waiter.sent, waiter.sent)
 
     async def _await_share(
         self, reading: asyncio.Future[Any], empty: Callable[[], bytes], progress_s: float, writer: Writer
@@ -283,8 +253,11 @@ class Tails:
         """Encode the header of a message that covers the revisions in (``sent``, ``last``]. Encoded commits
         may be appended, since protobuf merges concatenated messages."""
         node = self._edge.node
-        message = pb.TailMessage(first=sent + 1, last=last, current=node.space.revision, history=node.history)
-        return message.SerializeToString()
+        fields = sent, last, node.space.revision, node.history
+        if fields != self._last_header[0]:
+            header = pb.TailMessage(first=sent + 1, last=last, current=fields[2], history=fields[3])
+            self._last_header = fields, header.SerializeToString()
+        return self._last_header[1]
 
 
 def checked_interest(request: pb.TailRequest) -> Interest:
@@ -386,7 +359,7 @@ def pack_commits(batch: list[tuple[Commit, list[Change]]]) -> bytes:
 class _TailWaiter:
     """One tail's progress and wake-up signal: for a matching commit, a due progress message, or shutdown."""
 
-    __slots__ = ("_loop", "_sent_at", "_wakeup", "is_due", "sent")
+    __slots__ = ("_deadline", "_loop", "_sent_at", "_timer", "_wakeup", "is_due", "sent")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, sent: Revision) -> None:
         self.sent = sent
@@ -396,6 +369,8 @@ class _TailWaiter:
         self._loop = loop
         self._sent_at = 0.0
         self._wakeup: asyncio.Future[bool] | None = None
+        self._deadline = 0.0
+        self._timer: asyncio.TimerHandle | None = None
 
     def note_sent(self, last: Revision) -> None:
         """Record that a message covering the revisions up to ``last`` is being sent."""
@@ -411,19 +386,27 @@ class _TailWaiter:
         if self._wakeup is not None and not self._wakeup.done():
             self._wakeup.set_result(True)
 
-    async def wait(self, timeout_s: float) -> bool:
-        """Wait for ``wake``; return False if the timeout expires first."""
-        wakeup: asyncio.Future[bool] = self._loop.create_future()
-        self._wakeup = wakeup
-        timer = self._loop.call_later(timeout_s, self._time_out)
-        try:
-            return await wakeup
-        finally:
-            timer.cancel()
-            self._wakeup = None
+    def wait(self, timeout_s: float) -> asyncio.Future[bool]:
+        """Wait for ``wake``; the result is False if the timeout expires first."""
+        # A busy tail waits after each commit, so a timer that is due earlier is left to run and start again.
+        self._deadline = self._loop.time() + timeout_s
+        if self._timer is None or self._timer.when() > self._deadline:
+            self.close()
+            self._timer = self._loop.call_at(self._deadline, self._on_timer, self._deadline)
+        self._wakeup = self._loop.create_future()
+        return self._wakeup
 
-    def _time_out(self) -> None:
-        if self._wakeup is not None and not self._wakeup.done():
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _on_timer(self, due: float) -> None:
+        self._timer = None
+        if self._wakeup is None or self._wakeup.done():
+            return
+        if due < self._deadline:
+            self._timer = self._loop.call_at(self._deadline, self._on_timer, self._deadline)
+        else:
             self._wakeup.set_result(False)
 
 

@@ -15,7 +15,7 @@ from journal.node.fold.tails import TailHub
 from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.paxos.messages import AcceptedValue
 from journal.rpc.etcd import events, keys
-from journal.rpc.etcd.events import Events, WatchSpec
+from journal.rpc.etcd.events import Cursor, Events, WatchSpec
 from journal.rpc.etcd.view import fill
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.storage.log import LogStore
@@ -109,10 +109,11 @@ class EtcdWatch:
         puts, deletes = rng.choice([(True, True), (True, True), (True, False), (False, True)])
         self.spec = WatchSpec(span, after + 1, puts, deletes, rng.random() < 0.5, fragment=False)
         self.watch = journal.hub.watch(self.spec.interest, lambda: None, after, [span])
+        self.cursor = Cursor()
 
     def step(self, rng: random.Random) -> None:
         chunk = self.journal.hub.take(self.watch, rng.choice([1, 500, 10**6]), searches=rng.random() < 0.9)
-        for response in filter(None, self.journal.events.responses(self.spec, chunk)):
+        for response in filter(None, self.journal.events.responses(self.spec, self.cursor, chunk)):
             if rng.random() < 0.1:  # as when it has to wait for the send budget
                 self.watch.note(response.first)
                 return
@@ -242,6 +243,14 @@ def test_watch_of_quiet_keys_decodes_only_their_slots_after_a_restart(decode, wa
     assert decode.call_count == 3
 
 
+def test_watches_that_arrive_one_after_another_stop_searching_once_a_pass_would_have_been_cheaper() -> None:
+    journal = restarted(20, lambda slot: [b"%d" % key if slot < 5 else b"other" for key in range(100)])
+    for key in range(4):
+        assert not journal.hub._index.covers(1)
+        journal.catch_up([journal.watch(exact=[b"%d" % key])], searches=True)
+    assert journal.hub._index.covers(1)
+
+
 def test_crowd_does_not_scan_a_large_range_once_for_each_watch(monkeypatch) -> None:
     monkeypatch.setattr(tails, "SEARCH_COST_MIN", 0)
     journal = restarted(20, lambda slot: [b"%d/%d" % (slot > 3, 100 * slot + key) for key in range(100)])
@@ -256,10 +265,10 @@ def test_old_versions_are_looked_up_once_for_each_key_and_events_are_built_once(
     journal = restarted(30, lambda _slot: [b"etcd/a", b"etcd/b"])
     spec = WatchSpec(keys.ALL, 5, puts=True, deletes=True, prev_kv=prev_kv, fragment=False)
     monkeypatch.setattr(journal.space, "get", get := Mock(wraps=journal.space.get))
-    for _ in range(3):
-        watch, count = journal.hub.watch(spec.interest, lambda: None, 4), 0
-        while watch.first is not None:
-            responses = filter(None, journal.events.responses(spec, journal.hub.take(watch, 1)))
-            count += sum(len(response.events) for response in responses)
-        assert count == 56
+    for lead in range(1, 10):  # each watch builds a few events more than the one before
+        watch, cursor, count = journal.hub.watch(spec.interest, lambda: None, 4), Cursor(), 0
+        for step in range(1, 4):
+            chunk = journal.hub.take(watch, 10**6, until=4 + 2 * step * lead)
+            count += sum(len(each.events) for each in journal.events.responses(spec, cursor, chunk) if each)
+        assert count == 6 * lead
     assert get.call_count == 2

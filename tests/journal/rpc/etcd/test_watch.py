@@ -22,6 +22,7 @@ from journal.rpc.server import send_budget, shares
 from journal.rpc.server.edge import EdgeLimits
 from journal.security.policy import NOBODY
 from tests.journal.rpc.etcd.harness import on_a_node
+from tests.journal.rpc.harness import batch
 from tests.support.journal.shares import HeldCatchUp
 from tests.support.waiting import until
 
@@ -51,7 +52,7 @@ def test_watch_sees_only_its_keys_and_continues_after_half_close(node):
 
 @on_a_node
 def test_progress_response_is_sent_only_after_all_earlier_events(node, monkeypatch):
-    monkeypatch.setattr(watch, "CHUNK_BYTES", 1)
+    monkeypatch.setattr(watch, "RUN_BYTES", 1)
     revisions = [node.etcd.put(b"a") for _ in range(30)]
     with node.etcd.watch(key=b"a", start_revision=1) as stream:
         stream.send(PROGRESS)
@@ -259,7 +260,7 @@ def test_watches_from_an_old_revision_skip_commits_of_other_keys_and_miss_no_eve
     node, monkeypatch, search_cost_min
 ):
     monkeypatch.setattr(shares, "CURRENT_BYTES_MAX", -1)
-    monkeypatch.setattr(watch, "CHUNK_BYTES", 1)
+    monkeypatch.setattr(watch, "RUN_BYTES", 1)
     monkeypatch.setattr(tails, "NEAR_BYTES_MAX", -1)
     monkeypatch.setattr(tails, "SEARCH_COST_MIN", search_cost_min)
     rng, keys, live = random.Random(1), [b"a", b"a\0", b"b", b"c"], set()
@@ -276,6 +277,23 @@ def test_watches_from_an_old_revision_skip_commits_of_other_keys_and_miss_no_eve
             received[keys[response.watch_id]] += [event.kv.mod_revision for event in response.events]
     assert received == expected
     assert take.call_count <= 40 + len(keys)
+
+
+@on_a_node
+def test_identical_watches_share_a_response_but_one_that_starts_later_does_not(node, monkeypatch):
+    monkeypatch.setattr(node.here.node.tails, "take", take := Mock(wraps=node.here.node.tails.take))
+    now = node.etcd.put(b"a")
+    with node.etcd.watch(key=b"a", start_revision=now + 2) as stream:
+        for _ in range(5):
+            stream.send(pb.WatchRequest(create_request={"key": b"a"}))
+        stream.send(pb.WatchRequest(create_request={"key": b"b", "range_end": b"a"}))  # refused
+        assert [next(stream).watch_id for _ in range(7)] == [*range(6), -1]
+        take.reset_mock()
+        offer = Offer((Put(b"etcd/a", b""),))
+        trio.from_thread.run(node.here.connection.submit, batch(offer, offer))
+        counts = {response.watch_id: len(response.events) for response in [next(stream) for _ in range(6)]}
+    assert counts == {0: 1, 1: 2, 2: 2, 3: 2, 4: 2, 5: 2}
+    assert take.call_count == 2
 
 
 @on_a_node

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import random
 from collections.abc import AsyncIterator
@@ -23,11 +24,12 @@ from journal.rpc import bridge, methods
 from journal.rpc.client.connection import TAIL_MESSAGES_AHEAD_MAX
 from journal.rpc.http2.client import STREAM_WINDOW_BYTES
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import send_budget, shares, tails
+from journal.rpc.server import runs, send_budget, shares, tails
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
 from journal.util.transports import BUILTIN
 from tests.journal.rpc.harness import Default, Served, batch, builtin_in_ci, guest, served
+from tests.journal.rpc.server.test_shares import on_virtual_time
 from tests.support.journal.shares import HeldCatchUp
 from tests.support.waiting import eventually
 
@@ -203,6 +205,22 @@ async def test_idle_tail_reports_progress_immediately_and_then_periodically() ->
                 message = await anext(tail)
                 assert (message.first, message.last, list(message.commits)) == (2, 1, [])
                 assert message.current == 1
+
+
+@on_virtual_time
+async def test_busy_tail_sets_no_timer_for_each_commit_and_still_times_out_on_time(_shares, clock) -> None:
+    loop = asyncio.get_running_loop()
+    waiter, loop.call_at = tails._TailWaiter(loop, ZERO), Mock(wraps=loop.call_at)
+    for _ in range(100):
+        woken = waiter.wait(1.0)
+        clock.work(0.001)
+        waiter.wake()
+        assert await woken
+    for timeout_s in (1.0, 0.5):
+        began = clock.now
+        assert not await waiter.wait(timeout_s)
+        assert clock.now == pytest.approx(began + timeout_s)
+    assert loop.call_at.call_count == 3
 
 
 @guest
@@ -535,8 +553,8 @@ async def test_resumed_low_traffic_tail_reads_only_matching_commits_and_misses_n
 @builtin_in_ci
 @guest
 async def test_tails_that_start_at_different_revisions_share_their_encoded_runs(monkeypatch) -> None:
-    monkeypatch.setattr(tails, "RUN_BYTES", 10_000)
-    monkeypatch.setattr(tails, "_REUSE_BYTES_MIN", 5_000)
+    monkeypatch.setattr(runs, "RUN_BYTES", 10_000)
+    monkeypatch.setattr(runs, "REUSE_BYTES_MIN", 5_000)
     monkeypatch.setattr(tails, "_encode", encode := Mock(wraps=tails._encode))
     async with served() as here:
         for _ in range(60):

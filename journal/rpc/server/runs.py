@@ -1,0 +1,73 @@
+"""A cache of encoded runs of commits, for tails or watches that send the same data at about the same time.
+
+Readers that keep up all need the run that ends at the current revision. Readers that catch up from different
+revisions would each end their runs elsewhere and share none, so they end them where cached runs do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
+
+from journal.types import Revision
+from journal.util.lru import LruCache
+
+if TYPE_CHECKING:
+    from journal.node.fold.tails import TailChunk, TailHub
+    from journal.node.fold.watches import Watch
+    from journal.space import Space
+
+T = TypeVar("T")
+
+RUN_BYTES: Final = 256 * 1024
+"""The commits that a reader takes at once. Its first run is not shared with those that start elsewhere."""
+REUSE_BYTES_MIN: Final = 32 * 1024
+"""A cached run of this size is sent even if more has been committed since."""
+RUNS_MAX, RUNS_BYTES_MAX = 128, 16 * 1024 * 1024
+"""Limits of the cache. Large runs must fit: after a delay all readers need the same one, and if each encoded
+it again, the next delay and the next run would be larger still."""
+
+
+class Run(NamedTuple, Generic[T]):
+    """The encoding of the commits up to revision ``last``."""
+
+    last: Revision
+    encoded: T
+    size: int
+
+
+class Runs(Generic[T]):
+    """Runs by their first revision and their ``content``: the options that determine the encoding."""
+
+    def __init__(self, hub: TailHub, space: Space) -> None:
+        self._hub = hub
+        self._space = space
+        self._runs: LruCache[tuple[Revision, Hashable], Run[T]] = LruCache(RUNS_BYTES_MAX)
+
+    def reuse(self, watch: Watch, content: Hashable) -> Run[T] | None:
+        """Return the cached run that ``watch`` needs next, if there is one, and move the watch past it."""
+        first, space = watch.first, self._space
+        assert first is not None
+        run = self._runs.get((first, content))
+        if run is None or first <= space.compacted:
+            return None
+        if run.last < space.revision and run.size < REUSE_BYTES_MIN:
+            return None
+        self._hub.advance(watch, run.last)
+        return run
+
+    def take(self, watch: Watch, content: Hashable, bytes_max: int, *, searches: bool) -> TailChunk:
+        """Return the commits of a new run for ``watch``, as ``TailHub.take`` does."""
+        first, until = watch.first, None
+        assert first is not None
+        if not self._hub.is_within(first, REUSE_BYTES_MIN):
+            boundaries = [
+                Revision(start - 1) if start > first else run.last
+                for (start, run_content), run in self._runs.items()
+                if run.size >= REUSE_BYTES_MIN and run.last >= first and run_content == content
+            ]
+            until = min(boundaries, default=None)
+        return self._hub.take(watch, min(bytes_max, RUN_BYTES), until=until, searches=searches)
+
+    def put(self, first: Revision, content: Hashable, run: Run[T]) -> None:
+        self._runs.put((first, content), run, max(run.size, RUNS_BYTES_MAX // RUNS_MAX))
