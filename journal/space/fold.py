@@ -44,7 +44,7 @@ from journal.space.attempt import Attempt
 from journal.space.conditions import ChangedKeys, Conditions
 from journal.space.leases import Lease, LeaseTable
 from journal.space.recent import RecentKeys
-from journal.space.record import CREATED, PAYLOAD, VERSION
+from journal.space.record import PAYLOAD, VERSION
 from journal.space.scan import read_page
 from journal.space.sessions import Session, Sessions
 from journal.space.slots import CHAIN_START, Slots, chain_link, chain_link_in_steps, packed
@@ -576,10 +576,7 @@ class Space:
         """Return whether ``key`` existed at revision ``at``. Reads no log entry. Raises like ``get``."""
         revision = self._readable(at)
         self.versions.trim()
-        record = self.versions.current(key)
-        if record[VERSION] and record[CREATED] <= revision:
-            return True
-        return bool(self.versions.head_at(key, record, revision)[VERSION])
+        return bool(self.versions.presence_at(key, self.versions.current(key), revision)[VERSION])
 
     def keys_changed_after(self, after: int, start: bytes, end: bytes) -> Iterator[list[bytes]] | None:
         """Return batches of keys that include all of the range's that changed after revision ``after``; None
@@ -610,10 +607,12 @@ class Space:
         limit_bytes: int,
         *,
         keys_only: bool = False,
+        counts_only: bool = False,
         visits_deleted: bool = False,
     ) -> tuple[Page, bytes | None]:
         """Like ``scan``, but return a ``Page``, which holds keys, metadata and values in separate arrays.
 
+        With ``keys_only`` the values are empty, and with ``counts_only`` only the keys are meaningful.
         With ``visits_deleted``, no tombstone that counts towards ``FOLD_SCAN_RECORDS_MAX`` is skipped, so the
         page's range has at most ``4 * limit_keys + 1000`` of them.
         """
@@ -621,7 +620,15 @@ class Space:
         since = self.compacted if visits_deleted else at
         self.versions.trim()
         return read_page(
-            self.versions, start, end, at, limit_keys, limit_bytes, keys_only=keys_only, since=since
+            self.versions,
+            start,
+            end,
+            at,
+            limit_keys,
+            limit_bytes,
+            keys_only=keys_only,
+            counts_only=counts_only,
+            since=since,
         )
 
     def _readable(self, at: int | None) -> int:

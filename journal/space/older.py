@@ -110,6 +110,8 @@ class OlderVersions:
         self._place_of = place_of
         self._cache: OrderedDict[bytes, tuple[int, dict[tuple[bytes, int], bytes]]] = OrderedDict()
         self._cache_bytes = 0
+        self.bytes_decoded = 0
+        """The size of all that was ever added to the cache."""
 
     def head(self, key: bytes, end: int) -> bytes | None:
         """Return the metadata of the version of ``key`` that revision ``end`` superseded; None if no ``Page``
@@ -161,6 +163,7 @@ class OlderVersions:
         size += CACHED_VERSION_BYTES * len(decoded)
         self._cache[stored_key] = size, decoded
         self._cache_bytes += size
+        self.bytes_decoded += size
         while self._cache_bytes > self._cache_bytes_max and len(self._cache) > 1:
             _key, (dropped, _decoded) = self._cache.popitem(last=False)
             self._cache_bytes -= dropped

@@ -9,11 +9,17 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
+from typing import Final
 
 from journal.pages import NUMBERS_BYTES, Page
 from journal.space import plain
 from journal.space.record import MODIFIED, ORDINAL, PAYLOAD, VERSION, Stored, value_of
 from journal.space.versions import Versions
+
+HISTORY_BYTES_MAX: Final = 4 * 1024 * 1024
+"""A page ends once it has decoded this much history. Each old value may lie in another large log entry."""
+
+_StepBack = Callable[[bytes, Stored, int], Stored]
 
 
 def read_page(
@@ -25,20 +31,25 @@ def read_page(
     limit_bytes: int,
     *,
     keys_only: bool = False,
+    counts_only: bool = False,
     since: int | None = None,
 ) -> tuple[Page, bytes | None]:
     """Return a page of the range as of revision ``at``, which must be readable, and the next page's key.
 
     With ``keys_only``, all values are empty, and none is read from the log. Stored values still count
-    towards ``limit_bytes``, which thus bounds the work. Keys deleted up to revision ``since``, by default
-    ``at``, may be skipped without counting as work.
+    towards ``limit_bytes``, which thus bounds the work. ``counts_only`` saves more: the records' numbers may
+    be those of a later revision. Keys deleted up to revision ``since``, by default ``at``, may be skipped
+    without counting as work.
     """
+    keys_only = keys_only or counts_only
+    step_back = versions.presence_at if counts_only else versions.head_at if keys_only else versions.at
+    history_end = versions.history_bytes_decoded + HISTORY_BYTES_MAX
     page = Page()
     following: bytes | None = start
     rows_left = 4 * limit_keys + 1000
     keys_max, keys_min = limit_keys, 16
     while following is not None and len(page) < limit_keys and rows_left > 0:
-        rows = _Rows(keys_only)
+        rows = _Rows(keys_only, step_back, history_end)
         keys_max = min(keys_max, rows_left)
         listed, next_part = versions.live.next_part(following, end, at if since is None else since, keys_max)
         if listed is None:
@@ -53,7 +64,8 @@ def read_page(
             following = more.cut(fitting if page or fitting else 1) or following
         page.extend(more)
         limit_bytes -= max(rows.size, rows.stored_bytes) if keys_only else rows.size
-        if (limit_bytes <= 0 or rows.hit_byte_limit) and (page or keys_only):
+        is_full = (limit_bytes <= 0 or rows.hit_byte_limit) and (page or keys_only)
+        if is_full or versions.history_bytes_decoded > history_end:
             break
         # The batches grow, in case the keys that follow are absent at this revision too.
         keys_max, keys_min = max(limit_keys - len(page), keys_min), 2 * keys_min
@@ -63,8 +75,9 @@ def read_page(
 class _Rows:
     """One batch of a scan: the keys of a subrange that exist at a revision, in the columns of a ``Page``."""
 
-    def __init__(self, keys_only: bool) -> None:
-        self._keys_only = keys_only
+    def __init__(self, keys_only: bool, step_back: _StepBack, history_end: int) -> None:
+        """``history_end``: the ``Versions.history_bytes_decoded`` past which the batch ends."""
+        self._keys_only, self._step_back, self._history_end = keys_only, step_back, history_end
         self.keys: list[bytes] = []
         self.numbers = bytearray()
         self.values: list[bytes] = []
@@ -106,34 +119,37 @@ class _Rows:
         outdated = versions.outdated_keys(start, self.following or end, self.keys)
         if not (outdated or newer):
             return
-        step_back: Callable[[bytes, Stored, int], Stored]
-        step_back = versions.head_at if self._keys_only else versions.at
         changed, changed_bytes = sorted(outdated.union(newer)), 0
         for index, key in enumerate(changed):
+            # Older versions can be larger than the stored ones.
             if (
-                index >= keys_max or changed_bytes > bytes_max
-            ):  # older versions can be larger than stored ones
+                index >= keys_max
+                or changed_bytes > bytes_max
+                or versions.history_bytes_decoded > self._history_end
+            ):
                 self.hit_byte_limit = self.hit_byte_limit or changed_bytes > bytes_max
                 self._end_before(key)
                 return
-            record = step_back(key, newer.get(key) or versions.current(key), at)
+            record = self._step_back(key, newer.get(key) or versions.current(key), at)
             changed_bytes += self._replace(key, record)
             self.count += key not in newer
 
     def look_up(self, versions: Versions, keys: list[bytes], at: int, bytes_max: int) -> None:
         """Read ``keys`` from the cache or one by one, until ``bytes_max`` is passed."""
         cached, load, keys_only = versions.young.get, versions.load, self._keys_only
-        step_back = versions.head_at if keys_only else versions.at
         present, heads, values = self.keys, [], self.values
         size = count = 0
         for key in keys:
             if size > bytes_max:
                 self.following = key
                 break
-            count += 1
             record = cached(key) or load(key)
             if record[MODIFIED] > at:
-                record = step_back(key, record, at)
+                if versions.history_bytes_decoded > self._history_end:
+                    self.following = key
+                    break
+                record = self._step_back(key, record, at)
+            count += 1
             if record[VERSION]:
                 payload = record[PAYLOAD]
                 value = payload[NUMBERS_BYTES + 8 * record[ORDINAL].bit_count() :]  # as ``value_of``

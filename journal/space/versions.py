@@ -292,6 +292,17 @@ class Versions:
         """Like ``at``, but the result may lack its value, so no log entry is read."""
         return self._walk_back(key, record, revision)[0]
 
+    def presence_at(self, key: bytes, record: Stored, revision: int) -> Stored:
+        """Return a record that is a tombstone or ``ABSENT`` exactly if ``key`` was absent at ``revision``."""
+        if record[VERSION] and record[CREATED] <= revision:
+            return record
+        return self._walk_back(key, record, revision)[0]
+
+    @property
+    def history_bytes_decoded(self) -> int:
+        """A running total, by which a reader of old versions bounds its work."""
+        return self._older.bytes_decoded
+
     def changes_after(self, key: bytes, revision: int) -> tuple[int, int]:
         """Return how often ``key`` changed after ``revision``, and when first. Reads no log entry."""
         current = self.current(key)

@@ -1,7 +1,7 @@
 """A workload of etcd transactions with random compares, served by the real handlers of any node.
 
 Both branches begin by reading all keys. That read and the writes are recorded for the history checker.
-The choice of branch is verified here, against that read.
+The choice of branch is verified here, against that read, and so is a count of the keys.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from journal.errors import JournalError
 from journal.node import Node
 from journal.offers import Delete, Offer, Put
 from journal.rpc.call import CallFailed
+from journal.rpc.etcd import counts, offers
 from journal.rpc.etcd import kv as kv_service
-from journal.rpc.etcd import offers
 from journal.rpc.pb import etcd_pb2 as pb
 from synod.history.client import ETCD_LABEL_KEY, offer_json, text
 from synod.history.etcd import INDETERMINATE_ERROR, PREFIX
@@ -30,9 +30,11 @@ from tests.support.journal.etcd import txn
 from tests.support.journal.etcd_on_trio import EtcdOnTrio
 
 RULE = "an etcd transaction takes the branch that its compares choose"
+COUNT_RULE = "an etcd Range counts the keys that exist at its revision"
 CLIENTS = 3
 KEYS, VALUES = (b"k/0", b"k/1"), (b"a", b"b", b"c")
 READ = pb.RangeRequest(key=b"k/", range_end=b"k0")
+COUNT = pb.RangeRequest(key=READ.key, range_end=READ.range_end, count_only=True)
 FIELDS = {"VERSION": "version", "CREATE": "create_revision", "MOD": "mod_revision", "VALUE": "value"}
 RELATIONS = {"EQUAL": operator.eq, "GREATER": operator.gt, "LESS": operator.lt, "NOT_EQUAL": operator.ne}
 
@@ -42,7 +44,11 @@ async def run_etcd_clients(world: World, place: int) -> None:
     rng = world.rng("etcd")
     clients = [_Client(world, place - number, api_of) for number in range(CLIENTS)]
     # This few clients rarely conflict several times in a row, so allow fewer optimistic tries.
-    with patch.object(offers, "_RANDOM", rng), patch.object(kv_service, "PLAIN_TRIES", rng.choice((0, 1, 2))):
+    with (
+        patch.object(counts, "CACHED_BLOCKS_MIN", 1),
+        patch.object(offers, "_RANDOM", rng),
+        patch.object(kv_service, "PLAIN_TRIES", rng.choice((0, 1, 2))),
+    ):
         async with trio.open_nursery() as nursery:
             while True:
                 await world.sleep(rng.random() * 0.8)
@@ -64,7 +70,7 @@ class _Client:
         mutations = change, Put(ETCD_LABEL_KEY, label.encode())
         compares = [self._draw_compare(rng) for _ in range(rng.choice((0, 1, 1, 2)))]
         writes_if = not compares or rng.random() < 0.7
-        branches = {writes_if: [READ, *map(_request, mutations)], not writes_if: [READ]}
+        branches = {writes_if: [READ, COUNT, *map(_request, mutations)], not writes_if: [READ, COUNT]}
         recorder.invoke(name, writing, "offer", **offer_json(Offer(mutations, label=label)))
         span = {"start": text(PREFIX + READ.key), "end": text(PREFIX + READ.range_end)}
         recorder.invoke(name, reading, "scan", consistency="linearizable", **span)
@@ -82,6 +88,8 @@ class _Client:
         )
         if response.succeeded != all(_holds(compare, before) for compare in compares):
             world.violate(RULE, f"{label}: {compares} came to {response.succeeded} on {_items(before)}")
+        if (count := response.responses[1].response_range.count) != len(before):
+            world.violate(COUNT_RULE, f"{label}: counted {count} of {_items(before)}")
 
     async def _call(self, request: pb.TxnRequest, rng: random.Random) -> Any:
         host = rng.choice(list(self._world.hosts.values()))

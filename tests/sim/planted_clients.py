@@ -13,6 +13,7 @@ from journal.node.lease.keeper import LeaseKeeper
 from journal.node.lease.renewals import Renewals
 from journal.recipes import locks
 from journal.rpc.etcd.plan import Plan
+from journal.space.recent import RecentKeys
 from journal.space.view import _VersionsOverlay
 from tests.sim.hunt import mutant
 from tests.sim.options import Options
@@ -97,6 +98,11 @@ def commits_an_etcd_transaction_without_its_range_compares(patch: pytest.MonkeyP
 
     original = Plan.offer
     patch.setattr(Plan, "offer", property(offer))
+
+
+@mutant(20, "scenarios=etcd", shape=alone)
+def etcd_count_ignores_later_changes(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(RecentKeys, "candidates", lambda *_arguments: iter(()))
 
 
 @mutant(20, "scenarios=etcd", shape=alone)

@@ -24,6 +24,8 @@ BLOCK_GROWTH_MAX: Final = 4
 """A block that grows to more than this many times ``BLOCK_KEYS`` is split."""
 CHANGE_WORK: Final = 4
 """The cost of looking up a changed key, in keys counted."""
+CACHED_BLOCKS_MIN: Final = 3
+"""A shorter range is not worth caching."""
 CACHE_RANGES_MAX: Final = 256
 CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
 """Limit on the memory of all cached blocks. The newest range is kept regardless of its size."""
@@ -75,7 +77,7 @@ class Counts:
             return 0
         count, rest = (yield from self.blocks(view, span, is_present=is_present)).within(span)
         for piece in rest:
-            for part in view.parts(piece, keys_only=True):
+            for part in view.parts(piece, counts_only=True):
                 count += len(part.rows)
                 yield part.work
         return count
@@ -95,7 +97,7 @@ class Counts:
             yield next(counting)
             if blocks.bounds[-1] == span[1]:
                 break
-        if len(blocks.counts) > 2:
+        if len(blocks.counts) >= CACHED_BLOCKS_MIN:
             self._keep(blocks, 0 if is_present else view.revision)
         return blocks
 
@@ -117,7 +119,7 @@ class Counts:
 
 def _count(view: View, span: Span, blocks: Blocks) -> Steps[None]:
     """Count ``span``, and append its blocks to ``blocks``, which ends where ``span`` starts."""
-    for part in view.parts(span, keys_only=True):
+    for part in view.parts(span, counts_only=True):
         starts = [key for key, _record in part.rows[BLOCK_KEYS::BLOCK_KEYS]]
         blocks.bounds.extend([*starts, part.span[1]])
         blocks.counts.extend([*[BLOCK_KEYS] * len(starts), len(part.rows) - BLOCK_KEYS * len(starts)])

@@ -41,7 +41,13 @@ class View(NamedTuple):
         return self.space.get(key, self.revision)
 
     def parts(
-        self, span: keys.Span, *, keys_only: bool = False, keys_wanted: int = 0, visits_deleted: bool = False
+        self,
+        span: keys.Span,
+        *,
+        keys_only: bool = False,
+        counts_only: bool = False,
+        keys_wanted: int = 0,
+        visits_deleted: bool = False,
     ) -> Iterator[Part]:
         """Yield the rows of ``span``, with empty values if ``keys_only``. A part ends after ``keys_wanted``
         rows in all, so that a caller who stops there has read no more. See ``Space.page`` for the options."""
@@ -60,6 +66,7 @@ class View(NamedTuple):
                 limit,
                 PAGE_BYTES,
                 keys_only=keys_only,
+                counts_only=counts_only,
                 visits_deleted=visits_deleted,
             )
             # A page that ends early has passed many bytes or many deleted keys.

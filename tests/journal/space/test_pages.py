@@ -276,7 +276,9 @@ def test_keys_only_scan_of_the_past_reads_no_value_from_the_log(monkeypatch: pyt
         world.space.page(b"", b"", 1, 10, 1000)
 
 
-def test_scan_of_the_past_decodes_each_log_entry_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scan_of_the_past_decodes_each_log_entry_once_and_only_a_few_for_each_page(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The old values are 20 MB of log, which the scan visits in turns."""
     world = World(log_reach_bytes=LIMITS.log_reach_bytes)
     for value in (bytes(250_000), b""):
@@ -285,8 +287,23 @@ def test_scan_of_the_past_decodes_each_log_entry_once(monkeypatch: pytest.Monkey
             world.offer(Offer(tuple(Put(b"%d/%02d" % (turn, entry), value) for turn in range(4))))
     world.flush()
     monkeypatch.setattr(older, "read_value", read_value := Mock(wraps=older.read_value))
-    assert len(world.space.page(b"", b"", then, 100, 1 << 30)[0]) == 80
-    assert read_value.call_count == 20
+    sizes, position = [], b""
+    while position is not None:
+        page, position = world.space.page(position, b"", then, 100, 1 << 30)
+        sizes.append(len(page))
+    assert (sizes, read_value.call_count) == ([5, 5, 5, 5, 60], 20)
+
+
+def test_counting_scan_of_the_past_reads_no_history_of_keys_that_were_only_overwritten() -> None:
+    world = World()
+    world.offer(Offer((Put(b"again", b""), Put(b"gone", b""), Put(b"kept", b""))))
+    world.offer(Offer((Delete(b"again"), Delete(b"gone"), Put(b"kept", b""), Put(b"new", b""))))
+    world.offer(Offer((Put(b"again", b""),)))
+    world.flush()
+    world.storage.get = get = Mock(wraps=world.storage.get)  # type: ignore[method-assign]
+    pages = [world.space.page(b"", b"", at, 9, 999, counts_only=True)[0] for at in (1, 2)]
+    assert [list(dict(page)) for page in pages] == [[b"again", b"gone", b"kept"], [b"kept", b"new"]]
+    assert not any(call.args[0].endswith(b"kept") for call in get.call_args_list)
 
 
 def test_scan_detects_every_bit_flip_and_truncation() -> None:
