@@ -128,8 +128,8 @@ class Limits:
     its old value is read from the log instead of being stored again. With 1, old values are always stored."""
     late_bytes: int = 48 * 1024 * 1024
     """Write-back delay, in log bytes: a key's new value stays only in the log for this long, so a hot key is
-    not stored on every put. A starting node reads this much of the log. With 1 there is no delay, as on any
-    node that was the only member when it started."""
+    not stored on every put. A node that stops under load reads this much of the log when it starts. With 1
+    there is no delay, as on any node that was the only member when it started."""
     snapshot_chunk_bytes_max: int = 512 * 1024
     """Bytes of records in one message of a snapshot; a single record may be larger."""
     snapshot_views_max: int = 2

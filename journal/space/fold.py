@@ -660,6 +660,13 @@ class Space:
         writes = self.index_step() if live.is_worn and self.is_compacting else []
         return writes if live.is_worn else writes + self.versions.compact_step(self.compacted, max_records)
 
+    def shorten_replay(self, max_records: int) -> list[Write]:
+        """Return about ``max_records`` of the oldest deferred writes, if a start would replay many slots.
+        Store the result like ``compact_step``'s."""
+        assert not self._is_broken, "a slot is being folded"
+        revision = self.versions.unstored.due_when_idle()
+        return [*self.versions.settle_step(revision, max_records), self._state()] if revision else []
+
     @property
     def is_compacting(self) -> bool:
         """True while ``compact_step`` has history left to delete."""

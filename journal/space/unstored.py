@@ -2,9 +2,9 @@
 
 Without this, a frequently updated key would be written on every put, and LevelDB would merge each write with
 the previous one: half of the key space's cost under load. So a version that overwrites another is not stored
-with its slot. It is stored after ``late_bytes`` of later entries have been folded, or when compaction reaches
-it on a lightly loaded node, and only if it is still the key's current version. A key that is updated more
-often than that is not written at all.
+with its slot. It is stored after ``late_bytes`` of later entries have been folded, and only if it is still
+the key's current version. A key that is updated more often than that is not written at all. A lightly loaded
+node stores it sooner: after ``IDLE_BYTES``, or when compaction reaches it.
 
 **Rebuilding a record.** A version may stay unstored if its slot's page (``older``) holds its predecessor, and
 that predecessor was written in an earlier slot. Its numbers and trail follow from the predecessor's, as in
@@ -53,6 +53,10 @@ VERSION_BYTES: Final = 128
 """The restart cost of replaying one slot (``SLOT_BYTES``) and one deferred key write, in bytes of log."""
 SETTLED_PER_SLOT_MAX: Final = 4_096
 """Limit on earlier slots' deferred key writes added to one slot's batch; checked only between slots."""
+IDLE_BYTES: Final = 2 * 1024 * 1024
+IDLE_STEP_BYTES: Final = 512 * 1024
+"""A lightly loaded node settles all but the last ``IDLE_BYTES`` of the log, ``IDLE_STEP_BYTES`` at a time.
+Otherwise each start and snapshot would replay all of ``late_bytes``, however long ago that was written."""
 
 Records = list[tuple[bytes, Stored]]
 """Current versions to be stored, with their keys."""
@@ -131,6 +135,15 @@ class DeferredWrites:
     def has_unsettled(self, revision: int) -> bool:
         """Return whether the queue of deferred writes has a slot that ends at or before ``revision``."""
         return bool(self._slots) and self._slots[0].revision <= revision
+
+    def due_when_idle(self) -> int:
+        """Return the revision up to which a lightly loaded node settles next; 0 if nothing is due."""
+        if self._bytes >= IDLE_BYTES + IDLE_STEP_BYTES:
+            left = IDLE_STEP_BYTES
+            for slot in self._slots:
+                if (left := left - slot.cost) <= 0:
+                    return slot.revision
+        return 0
 
     def flushed(self, slot: Slot) -> None:
         """Free the deferred versions that were stored with the slots up to ``slot``."""

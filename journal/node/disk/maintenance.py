@@ -165,6 +165,8 @@ class Maintenance:
             self._writer.space(removed, now)
             if not removed or self._clock.now() - began > COMPACT_TURN_S:
                 break
+        if is_quiet and not self._disk_space.is_low:  # this takes space, and lets nothing be trimmed
+            self._writer.space(self._space.shorten_replay(COMPACT_RECORDS_PER_STEP), now)
         trimmed = self._trim_step()
         self._writer.space(trimmed, now)
         self._is_trimming = bool(trimmed)

@@ -13,8 +13,10 @@ from journal.limits import Limits
 from journal.node.disk.maintenance import QUIET_BYTES
 from journal.paxos.core import Paxos
 from journal.snapshots.records import walk
+from journal.space import Space, unstored
 from journal.storage.memory import MemoryStorage
 from journal.storage.records import HISTORY, OUTCOME, SWEPT, verify_checksum
+from journal.storage.state import read_state
 from journal.types import Slot
 
 from .cluster import put, running, submit
@@ -157,6 +159,41 @@ async def test_values_held_only_in_the_log_are_copied_to_the_key_space_only_when
         assert late.settled == settled and late.has_unsettled(node.space.compacted)
         await cluster.until(lambda: not late.has_unsettled(node.space.compacted))
         await cluster.until(lambda: node.space.slots.first > settled + 1)
+
+
+async def test_an_idle_node_leaves_little_of_the_log_to_replay_at_its_next_start(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not under load, when most values are overwritten soon; nor on a low disk, since it takes space."""
+    async with running(3) as cluster:
+        node = await cluster.leader()
+        for number in range(60):
+            await submit(node, put(f"key-{number % 30}", str(number)))
+        maintenance, writer, storage = node.parts.maintenance, node.parts.writer, node.space.reader
+
+        async def replayed() -> int:
+            writer.flush()
+            await writer.write_rest()
+            return len(unstored.read_unstored(storage, read_state(storage))[0])
+
+        await trio.sleep(1)
+        assert await replayed() == 30
+        monkeypatch.setattr(unstored, "IDLE_BYTES", 5 * unstored.SLOT_BYTES)
+        monkeypatch.setattr(unstored, "IDLE_STEP_BYTES", 2 * unstored.SLOT_BYTES)
+        writer.logged_bytes += QUIET_BYTES + 1
+        maintenance.delete_compacted(0.0)
+        with monkeypatch.context() as low:
+            low.setattr(type(node.parts.disk_space), "is_low", True)
+            await trio.sleep(1)
+            assert await replayed() == 30
+        maintenance.delete_compacted(0.0)
+        assert await replayed() == 28
+        await trio.sleep(5)
+        assert 3 <= await replayed() <= 7
+        restarted = Space.load(storage)
+        assert [restarted.get(b"key-%d" % key).value for key in range(30)] == [
+            b"%d" % n for n in range(30, 60)
+        ]
 
 
 class Starts:
