@@ -16,6 +16,7 @@ from functools import partial
 from typing import NamedTuple
 
 import grpc
+import httpx
 import psutil
 import trio
 
@@ -37,8 +38,7 @@ COST_MAX = 1.5
 LIVE = frozenset(b"%sscan/%06d" % (api, number) for api in (b"", b"etcd/") for number in range(SCAN_KEYS))
 OWN_KEYS = b"synod/"
 """The prefix of the keys that a journal creates by itself."""
-SWEPT_PER_S = 10_000
-"""A node deletes at least this many compacted records a second. Its status does not say when it is done."""
+COMPACTION_S_MAX = 900.0
 
 
 class Side(NamedTuple):
@@ -58,15 +58,21 @@ async def aged(cases: Sequence[Row], bench: Bench) -> list[Result]:
             results = await _operations("", await _prepared(new), await _prepared(old))
             for case in cases:
                 results += await _case(case, new, old)
-        await _prepared(old)
-        async with _journal(old) as journal:
-            await journal.compact(await journal.revision())
-        await trio.sleep(bench.deletions / SWEPT_PER_S)
-        async with bench.another("new-again", bench.cluster.tls) as new:
-            results += await _operations("compacted: ", await _prepared(new), await _prepared(old))
+        try:
+            results += await _compacted(bench, old)
+        except Exception as error:
+            results.append(replace(_row("after compaction", ""), failure=reason_of(error)))
     for result in results:
         result.details["deletions"] = bench.deletions
     return results
+
+
+async def _compacted(bench: Bench, old: Bench) -> list[Result]:
+    await _prepared(old)
+    with bench.console.status("aged: the history is compacted"):
+        await _compact(old)
+    async with bench.another("new-again", bench.cluster.tls) as new:
+        return await _operations("compacted: ", await _prepared(new), await _prepared(old))
 
 
 @asynccontextmanager
@@ -88,6 +94,20 @@ async def _prepared(bench: Bench) -> Side:
             journal, [Offer((Put(key, bytes(SCAN_VALUE_BYTES)),)) for key in sorted(LIVE - keys)]
         )
         return Side(bench, await journal.revision())
+
+
+async def _compact(bench: Bench) -> None:
+    """Compact all history, and wait until every node has deleted it."""
+    async with _journal(bench) as journal:
+        await journal.compact(await journal.revision())
+    await trio.to_thread.run_sync(check_nodes, bench.cluster)
+    scheme = "https" if bench.identity else "http"
+    with trio.fail_after(COMPACTION_S_MAX):
+        async with httpx.AsyncClient(verify=tls.context(bench.identity) or False, trust_env=False) as client:
+            for plan in bench.cluster.plans():
+                url = f"{scheme}://{plan.http}/metrics"
+                while "\nsynod_compacting 1" in (await client.get(url)).raise_for_status().text:  # noqa: ASYNC110
+                    await trio.sleep(past.POLL_S)
 
 
 def _row(what: str, unit: str, goal: float | None = COST_MAX) -> Result:
