@@ -173,7 +173,9 @@ def _state(node: Node, status: NodeStatus) -> Iterator[Metric]:
     yield gauge("synod_revision", "This node's revision.", status.revision)
     yield gauge("synod_compacted_revision", "The oldest revision that can be read.", status.compacted)
     yield gauge(
-        "synod_compacting", "1 while compacted history is being removed from the disk.", node.is_compacting
+        "synod_compacting",
+        "1 while compacted history is removed, or live keys are indexed.",
+        node.is_compacting,
     )
     yield gauge("synod_applied_slot", "The last slot folded.", status.applied)
     yield gauge("synod_chosen_slot", "The last slot known chosen, without gaps.", status.chosen)

@@ -49,6 +49,8 @@ SURVEY_BYTES_MAX: Final = 4 * 1024 * 1024
 """The records (``SURVEY_ROWS_MAX``), and their bytes, that one step of a survey reads."""
 SURVEY_ROWS_PER_DELETION: Final = 4
 """A slot surveys this many records for each key that it deletes, so that surveys keep up with any load."""
+SORTED_TOGETHER: Final = 16 * ROWS_TOGETHER
+"""Changed keys that one step of a fold sorts into created, deleted and overwritten ones."""
 
 ReadRows = Callable[[bytes, bytes, int], Iterator[Row]]
 """Yields the first records of a range (start, end, how many at most), with all tombstones."""
@@ -57,11 +59,13 @@ ReadRows = Callable[[bytes, bytes, int], Iterator[Row]]
 class LiveKeys:
     """The spans that cover the key space, kept current as slots are folded."""
 
-    def __init__(self, read_rows: ReadRows, recent: RecentKeys) -> None:
-        """Create the index of an empty key space."""
+    def __init__(
+        self, read_rows: ReadRows, cache: Callable[[bytes, Stored], None], recent: RecentKeys
+    ) -> None:
+        """Create the index of an empty key space. ``cache`` gets the records of newly listed keys."""
         self.needs_merge = False
         """True if LevelDB should compact all keys once (``Header``). Whoever has it do so resets this."""
-        self._read_rows = read_rows
+        self._read_rows, self._cache = read_rows, cache
         self._recent = recent
         self._spans: list[Span] = []
         self._starts: list[bytes] = []
@@ -126,8 +130,17 @@ class LiveKeys:
     def fold(self, changed: dict[bytes, Stored], before: int) -> Steps[None]:
         """Note the new records of a slot that starts after revision ``before``. Until ``folded`` is called,
         reads may still ask about the state before the slot."""
-        keys = [key for key, record in changed.items() if not 0 < record[CREATED] <= before]
-        deleted = [key for key in keys if not changed[key][VERSION]]
+        keys: list[bytes] = []  # created or deleted; a tombstone's ``CREATED`` is 0
+        deleted: list[bytes] = []
+        items = iter(changed.items())
+        for index in range(0, len(changed), SORTED_TOGETHER):
+            if index:
+                yield ROWS_TOGETHER
+            more = [
+                key for key, record in islice(items, SORTED_TOGETHER) if not 0 < record[CREATED] <= before
+            ]
+            keys += more
+            deleted += [key for key in more if not changed[key][VERSION]]
         rows_left = SURVEY_ROWS_PER_DELETION * len(deleted)
         while rows_left > 0 and self._worn:
             rows = self.survey(max(rows_left, 2 * spans.SPAN_KEYS))
@@ -186,6 +199,9 @@ class LiveKeys:
             rows.append(row)
             size += len(row[1][PAYLOAD])
         pieces = spans.surveyed(span, rows, end, may_list=self._listed_bytes < LISTED_BYTES_MAX)
+        records = dict(rows)
+        for key in (key for piece in pieces for key in piece.keys or ()):
+            self._cache(key, records[key])
         if end != span.end:
             pieces.append(spans.unsurveyed(end, span.end))
         self._reshape(bisect_left(self._starts, span.start), pieces)

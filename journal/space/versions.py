@@ -65,10 +65,9 @@ from journal.versions import Record as Record
 
 CACHED_PER_SLOT_MAX: Final = 16_384
 """Limit on the new records that an incrementally folded slot copies to the cache, as that cannot pause."""
-WARM_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Limit on the memory of the records that are read into the cache after a start (``index_step``)."""
+WARM_CACHE_DIVISOR: Final = 8
+"""Listed keys are read ahead into at most 1/N of the cache (``Versions.index_step``)."""
 WARM_STEP_KEYS: Final = 32
-RECORD_OVERHEAD_BYTES: Final = 350
 
 Superseded = tuple[bytes, int, Stored]
 """(key, the revision that overwrote or deleted the record, the record)."""
@@ -151,7 +150,7 @@ class Versions:
         self._unflushed: deque[SlotChanges] = deque()
         self._uncached: deque[SlotChanges] = deque()  # the oldest of those; their records may be uncached
         self.unstored = DeferredWrites(late_bytes)
-        self.live = LiveKeys(partial(self._rows, extra=()), recent or RecentKeys())
+        self.live = LiveKeys(partial(self._rows, extra=()), self._keep, recent or RecentKeys())
         self._cold: Iterator[bytes] | None = None  # the listed keys that ``index_step`` has yet to read
         self._warm_bytes = 0
         self._flushed_revision = 0
@@ -258,23 +257,34 @@ class Versions:
     def catch_up_index(self, keys: Iterable[bytes]) -> None:
         """Bring the restored index up to date with ``keys``, which changed after it was stored."""
         self.live.catch_up({key: self._peek(key) for key in keys})
-        self._cold = self.live.listed()
+        self._warm_again()
 
     @property
     def is_indexing(self) -> bool:
         return self.live.is_worn or self._cold is not None
 
     def index_step(self) -> None:
-        """Survey part of a worn span. If there is none, read some listed keys into the cache, once after a
-        start: a lookup in storage costs ten times as much as one in the cache, or as an iterator's step."""
+        """Survey part of a worn span. If there is none, read some listed keys into the cache: a lookup in
+        storage costs ten times as much as one in the cache, or as an iterator's step."""
         if self.live.is_worn:
             self.live.survey()
+            self.trim()
         elif self._cold is not None:
             sizes = [len(self.current(key)[PAYLOAD]) for key in islice(self._cold, WARM_STEP_KEYS)]
-            self._warm_bytes += sum(sizes) + RECORD_OVERHEAD_BYTES * len(sizes)
-            if not sizes or self._warm_bytes >= WARM_BYTES_MAX:
+            self._warm_bytes += sum(sizes)
+            if not sizes or self._warm_bytes > self._cache_bytes_max // WARM_CACHE_DIVISOR:
                 self._cold = None
-        self.trim()
+
+    def _warm_again(self) -> None:
+        """Have ``index_step`` read the listed keys, because the cache's young generation is empty."""
+        self._cold = islice(self.live.listed(), self._cache_records_max // WARM_CACHE_DIVISOR)
+        self._warm_bytes = 0
+
+    def _keep(self, key: bytes, record: Stored) -> None:
+        """Cache the current ``record`` of a key that has just been listed."""
+        if key not in self.young and key not in self._old:
+            self.young[key] = record
+            self._young_bytes += len(record[PAYLOAD])
 
     # -- older versions ---------------------------------------------------------
 
@@ -437,6 +447,7 @@ class Versions:
         self.young, self._young_bytes = {}, 0
         self._old, self._old_bytes = {}, 0
         self._uncached = self._unflushed.copy()
+        self._warm_again()
 
     def trim(self) -> None:
         """Evict down to the cache limits. This may replace the dict ``young``, so keep no reference to it."""
@@ -444,6 +455,7 @@ class Versions:
             self._old, self._old_bytes = self.young, self._young_bytes
             self.young, self._young_bytes = {}, 0
             self._evict()
+            self._warm_again()
 
     def _evict(self) -> bool:
         """Drop records of the old generation until the cache is within its limits; return whether it is.

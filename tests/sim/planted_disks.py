@@ -114,6 +114,11 @@ def deferred_writes_are_lost_on_restart(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("journal.space.unstored.read_unstored", lambda reader, state: ([], {}))
 
 
+@mutant(100, "flush_interval_s=0.01", "crash_s=0.3")
+def the_index_misses_the_changes_since_it_was_stored(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("journal.space.live.LiveKeys.catch_up", lambda self, records: None)
+
+
 @mutant(200, "log_slots_retained=1", "retain_revisions=1", "late_bytes=16777216")
 def trims_log_entries_that_hold_current_versions(patch: pytest.MonkeyPatch) -> None:
     def trim_step(self: Slots, keep_from: Slot, slots_max: int) -> list[Write]:

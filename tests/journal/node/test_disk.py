@@ -22,6 +22,7 @@ from journal.paxos.changes import AddLearner
 from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.repair.scrub import Scrub
 from journal.space import Space
+from journal.space.spans import is_fence, read_spans
 from journal.storage import Write
 from journal.storage.memory import MemoryStorage
 from journal.storage.records import (
@@ -33,6 +34,7 @@ from journal.storage.records import (
     PROMISED,
     PROMISED_COPY,
     SPACE_FAMILIES,
+    SPANS,
     STATE,
     family_end,
     number_of,
@@ -61,7 +63,7 @@ def damage(storage: MemoryStorage, key: bytes, byte: int = -1) -> bytes:
 
 
 def keys_of(storage: MemoryStorage, family: bytes) -> list[bytes]:
-    return [key for key, _value in storage.iterate(family, family_end(family))]
+    return [key for key, _value in storage.iterate(family, family_end(family)) if not is_fence(key)]
 
 
 async def fill(cluster: Cluster, count: int = 12) -> Node:
@@ -243,6 +245,20 @@ async def test_damaged_key_space_record_stops_the_node_and_is_rebuilt_from_the_l
         leader = await cluster.leader()
         await submit(leader, put("after"))
         await cluster.converge()
+
+
+async def test_damaged_index_of_live_keys_is_rebuilt_while_the_node_runs(autojump_clock: object) -> None:
+    async with running(1, OFTEN) as cluster:
+        node = await fill(cluster)
+        await submit(node, Offer((DeleteRange(b"key 0", b"key 3"),)))
+        await cluster.until(lambda: not node.is_compacting and not node.parts.writer.space_writes)
+        storage = storage_of(cluster, 1)
+        for count, key in enumerate(keys_of(storage, SPANS), 1):
+            damage(storage, key)
+            await cluster.until(lambda count=count: node.parts.care.found == count)  # type: ignore[misc]
+            await trio.sleep(3)
+            assert node.parts.care.found == count and not cluster.failures
+            assert [span.keys for span in read_spans(storage)] == [[b"key 3", b"key 4"]]
 
 
 async def test_key_space_rebuild_learns_from_peers_after_a_damaged_log_entry(autojump_clock: object) -> None:

@@ -17,7 +17,7 @@ from journal.entries import NOOP
 from journal.errors import RevisionCompacted, Unavailable
 from journal.limits import Limits
 from journal.node import Node
-from journal.offers import LeaseGrant, Offer, Put
+from journal.offers import DeleteRange, LeaseGrant, Offer, Put
 from journal.paxos.effects import Effects
 from journal.paxos.messages import (
     AcceptedValue,
@@ -29,6 +29,7 @@ from journal.paxos.messages import (
     SnapshotMessage,
     Trimmed,
 )
+from journal.space.spans import LAST_FENCE
 from journal.storage import Write
 from journal.storage.log import LogStore, trimmed_slot
 from journal.storage.memory import MemoryStorage
@@ -100,6 +101,16 @@ async def one_behind(*, limits: Limits = SMALL, count: int = 60) -> AsyncIterato
         revisions += await load(cluster, 5, first=21 + count)
         await trimmed(cluster)
         yield cluster, revisions
+
+
+async def test_index_of_live_keys_is_built_again_after_an_installation(autojump_clock: object) -> None:
+    async with one_behind() as (cluster, _revisions):
+        await submit_somewhere(cluster, Offer((DeleteRange(b"key001", b"key036"),)), client=b"d", first=1)
+        await cluster.start(3)
+        await cluster.converge()
+        await trio.sleep(1)
+        assert cluster.storages[3].get(LAST_FENCE), "the old index has lost its fences, and must not be kept"
+        assert list(cluster.nodes[3].space.versions.live.listed()) == [b"key000", b"key036"]
 
 
 def seen(cluster: Cluster, kinds: type | tuple[type, ...] = SnapshotMessage) -> list[Envelope]:  # type: ignore[assignment]

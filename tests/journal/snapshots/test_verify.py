@@ -16,6 +16,7 @@ from journal.paxos.messages import AcceptedValue
 from journal.snapshots.restore import restore
 from journal.snapshots.verify import Report, verify, verify_folder
 from journal.space import Space
+from journal.space.spans import Header, Span, pack_span, span_key
 from journal.storage import Storage
 from journal.storage.identity import claim, open_folder
 from journal.storage.leveldb import LevelDBStorage
@@ -31,6 +32,7 @@ from journal.storage.records import (
     LEASE,
     OUTCOME,
     SESSION,
+    SPANS,
     STATE,
     family_end,
     number_key,
@@ -191,6 +193,17 @@ async def test_verify_reports_forged_records_that_have_valid_checksums() -> None
             value = verify_checksum(number_key(OUTCOME, 9), storage.get(number_key(OUTCOME, 9)) or b"")
         storage.write_now([(key, with_checksum(key, value))], sync=True)
         assert (await verified(storage)).findings, forge
+
+
+async def test_verify_reports_a_live_key_that_the_index_does_not_list() -> None:
+    storage = MemoryStorage()
+    await fill(storage)
+    span = Span(b"", b"", keys=[b"key0", b"key1", b"key4", b"leased"], deleted_at=41)
+    header = Header(41, 41, needs_merge=False)
+    storage.write_now([(SPANS, header.with_checksum()), (span_key(b""), pack_span(span))], sync=True)
+    assert (await verified(storage)).findings == [
+        "index of live keys b':': it does not list the live key b'key3'"
+    ]
 
 
 async def test_verify_lists_the_first_100_problems_and_only_counts_the_rest() -> None:

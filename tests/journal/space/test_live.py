@@ -13,7 +13,6 @@ from journal.repair.scrub import Scrub
 from journal.snapshots.records import walk
 from journal.space import Space, live, spans
 from journal.space.live import LiveKeys
-from journal.space.record import VERSION
 from journal.storage import Write
 from journal.storage.log import trimmed_write
 from journal.storage.memory import MemoryStorage
@@ -411,12 +410,24 @@ def test_busy_queue_stores_its_span_seldom_and_a_start_looks_up_few_keys() -> No
 
 
 @pytest.mark.usefixtures("small_spans")
-def test_listed_keys_are_read_into_the_cache_after_a_start() -> None:
+@pytest.mark.parametrize("cause", ["start", "evictions", "large slot", "survey"])
+def test_listed_keys_are_kept_in_the_cache(cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
     world = with_live_keys()
-    come_and_go(world, DEAD["between"])
+    world.cache_records_max = 1_000 if cause == "evictions" else 10_000
     restart(world)
     index_all(world)
-    assert all(world.space.versions.young[key][VERSION] for key in LIVE)
+    come_and_go(world, DEAD["between"])
+    if cause == "start":
+        restart(world)
+    elif cause == "large slot":
+        monkeypatch.setattr("journal.space.versions.CACHED_PER_SLOT_MAX", 1)
+        world.in_steps = True
+        commit(world, [Put(b"a", b""), Put(b"b", b"")])
+    index_all(world)
+    storage = world.storage
+    assert isinstance(storage, CountingStorage)
+    before = storage.reads
+    assert scanned(world.space, *RANGE) == LIVE and storage.reads - before <= 2 * spans.SPAN_KEYS
 
 
 # -- the migration, and a wrong index -------------------------------------------------------

@@ -260,6 +260,18 @@ def test_delete_of_more_keys_than_one_mutation_allows_takes_one_revision(node):
 
 
 @on_a_node
+def test_delete_of_a_range_with_more_tombstones_than_one_mutation_allows_is_split(node, monkeypatch):
+    monkeypatch.setattr(view, "PAGE_KEYS", 2)
+    monkeypatch.setattr("journal.rpc.etcd.plan._PIECE_PAGES_MAX", 1)
+    monkeypatch.setattr("journal.space.reached.FOLD_SCAN_RECORDS_MAX", 1_100)
+    for half in (b"a", b"b"):
+        node.offer(*(Put(b"etcd/%s%03d" % (half, number), b"") for number in range(800)))
+        node.etcd(pb.DeleteRangeRequest(key=half, range_end=half + b"~"))
+    node.offer(Put(b"etcd/c", b""))
+    assert node.etcd(pb.DeleteRangeRequest(**EVERYTHING)).deleted == 1
+
+
+@on_a_node
 def test_delete_of_too_many_keys_is_refused_without_deleting_any(node, monkeypatch):
     monkeypatch.setattr("journal.rpc.etcd.plan.DELETED_KEYS_MAX", 1_099)
     for module in ("intake.footprint", "rpc.etcd.plan", "space.reached"):
