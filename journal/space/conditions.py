@@ -64,7 +64,7 @@ class CurrentVersions(Protocol):
     def current(self, key: bytes) -> Stored: ...
 
     def rows(
-        self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = (), since: int = 0
+        self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = (), *, since: int
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]: ...
 
 
@@ -156,7 +156,7 @@ class Conditions:
         position: bytes | None = start
         while position is not None:
             extra = self._changed.within(position, end, ROWS_TOGETHER)
-            rows, position = self._versions.rows(position, end, ROWS_TOGETHER, extra, compacted)
+            rows, position = self._versions.rows(position, end, ROWS_TOGETHER, extra, since=compacted)
             for key, record in rows:
                 if record[MODIFIED] > at:
                     return key

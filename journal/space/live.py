@@ -91,12 +91,12 @@ class LiveKeys:
         """Return (the keys of the first part of a range, the start of the next part or None).
 
         The keys are sorted, at most ``keys_max``, and include all that are live or were deleted after
-        revision ``since``. They are None if that part must be read from storage.
+        revision ``since``, which must not be compacted. They are None if that part must be iterated.
         """
         if not self._listed_spans:
             return None, None
         first = bisect_right(self._starts, start) - 1
-        knows_deletions = self._recent.covers(since)
+        knows_deletions = since >= self._recent.floor
         keys: list[bytes] = []
         has_deletions, is_listed = False, None
         following: bytes | None = None

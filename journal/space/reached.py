@@ -102,7 +102,7 @@ class RangeIndex:
             others = between(self._changed_keys, position, end, ROWS_TOGETHER)
             if others:
                 extra = sorted({*others, *extra})
-            rows, position = space.versions.rows(position, end, ROWS_TOGETHER, extra, space.compacted)
+            rows, position = space.versions.rows(position, end, ROWS_TOGETHER, extra, since=space.compacted)
             for key, newest in rows:
                 record = self._staged.get(key, newest)
                 if record[VERSION]:

@@ -65,7 +65,6 @@ class RecentKeys:
         self._first = 0  # the numbers before this index belong to evicted slots
         self._bytes = 0
         self._runs: deque[_Run] = deque()  # oldest first
-        self._freed = 0
 
     def add(self, slot: Slot, last: int, keys: list[bytes], size: int) -> list[Slot]:
         """Note that ``slot`` changed ``keys`` (``size`` bytes packed) and ended at revision ``last``. Return
@@ -90,14 +89,9 @@ class RecentKeys:
 
     def free_up_to(self, revision: int) -> None:
         """Free the keys that changed up to ``revision``. No later query may ask about an older revision."""
-        self._freed = max(self._freed, revision)
         runs = self._runs
         while runs and runs[0].last <= revision:
             runs.popleft()
-
-    def covers(self, at: int) -> bool:
-        """Return whether this node still has all keys that changed after revision ``at``."""
-        return at >= self.floor and at >= self._freed
 
     def keys_after(self, at: int, start: bytes, end: bytes, keys_max: int) -> list[bytes]:
         """Return keys of the range, unsorted. Up to the ``keys_max``-th lowest of them, they include all that

@@ -204,11 +204,11 @@ class Versions:
         return record
 
     def rows(
-        self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = (), since: int = 0
+        self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = (), *, since: int
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
         """Return up to ``rows_max`` (key, current record) pairs of the range in order, and the next key
-        (None at the end). They include the tombstones after revision ``since``, and maybe older ones.
-        ``extra``: sorted keys that may be only in the cache."""
+        (None at the end). They include the tombstones after revision ``since``, which must not be compacted,
+        and maybe older ones. ``extra``: sorted keys that may be only in the cache."""
         rows: list[tuple[bytes, Stored]] = []
         position: bytes | None = start
         while position is not None and len(rows) < rows_max:

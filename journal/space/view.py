@@ -65,8 +65,8 @@ class _VersionsOverlay:
         return self.young.get(key) or self.load(key)
 
     def rows(
-        self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = (), since: int = 0
+        self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = (), *, since: int
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
-        rows, following = self._versions.rows(start, end, rows_max, extra, since)
+        rows, following = self._versions.rows(start, end, rows_max, extra, since=since)
         young = self.young
         return [(key, young.get(key, record)) for key, record in rows] if young else rows, following

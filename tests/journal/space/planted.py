@@ -640,7 +640,9 @@ def incremental_fold_misses_its_own_changes_in_gets(patch: pytest.MonkeyPatch) -
 
 @bug_with(in_steps=True)
 def incremental_fold_misses_its_own_changes_in_scans(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(_VersionsOverlay, "rows", lambda self, *args: self._versions.rows(*args))
+    patch.setattr(
+        _VersionsOverlay, "rows", lambda self, *args, since: self._versions.rows(*args, since=since)
+    )
 
 
 @bug_with(in_steps=True)

@@ -8,11 +8,22 @@ from itertools import pairwise
 
 import pytest
 
-from journal.offers import Delete, DeleteRange, LeaseGrant, LeaseRevoke, Mutation, Offer, Put, prefix_range
+from journal.offers import (
+    Delete,
+    DeleteRange,
+    LeaseGrant,
+    LeaseRevoke,
+    Mutation,
+    Offer,
+    Put,
+    Rejected,
+    prefix_range,
+)
 from journal.repair.scrub import Scrub
 from journal.snapshots.records import walk
 from journal.space import Space, live, spans
 from journal.space.live import LiveKeys
+from journal.space.record import ABSENT
 from journal.storage import Write
 from journal.storage.log import trimmed_write
 from journal.storage.memory import MemoryStorage
@@ -269,7 +280,7 @@ def restart(world: World) -> None:
 def compact(world: World) -> None:
     world.compact(world.space.revision)
     world.flush()
-    world.compact_all(500)
+    world.compact_all(10_000)
 
 
 def work_of(world: World, action: Callable[[], object]) -> int:
@@ -360,11 +371,36 @@ def test_old_range_condition_and_range_delete_skip_compacted_keys(
 @pytest.mark.usefixtures("small_spans")
 def test_compaction_keeps_the_tombstones_that_a_survey_has_yet_to_see() -> None:
     world = with_live_keys()
-    commit(world, [Put(key, b"") for key in DEAD["after"]])
-    commit(world, [DeleteRange(b"p/z", b"p0")])
+    commit(world, [Put(key, b"") for key in DEAD["between"]])
+    commit(world, [DeleteRange(key + b"-", key + b".") for key in LIVE])
     compact(world)
     index_all(world)
     assert scan_work(world) <= WORK_MAX
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_keys_that_are_deleted_again_and_again_wear_their_span() -> None:
+    """LevelDB keeps each version until it compacts them, but a survey sees only the last."""
+    world = with_live_keys()
+    for _ in range(2 * spans.SPAN_KEYS):
+        come_and_go(world, [b"p/m0050-"])
+        index_all(world)
+    assert b"p/m0050" in world.space.versions.live.listed()
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_tombstones_in_a_listed_span_count_towards_the_limit_of_an_old_condition(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Nodes without an index count them, and all nodes must reach the same verdict."""
+    monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 0)
+    monkeypatch.setattr("journal.space.conditions.FOLD_SCAN_RECORDS_MAX", 250)
+    world = with_live_keys()
+    come_and_go(world, DEAD["after"][:200])
+    then = world.space.revision
+    commit(world, [Put(b"other", b"")])
+    [verdict] = world.offer(Offer((Put(b"other", b""),), ranges=(RANGE,), at=then))
+    assert isinstance(verdict, Rejected) and verdict.field == "FOLD_SCAN_RECORDS_MAX"
 
 
 @pytest.mark.usefixtures("small_spans")
@@ -384,6 +420,16 @@ def test_keys_created_between_two_ranges_of_deleted_keys_do_not_stay_listed() ->
     come_and_go(world, DEAD["before"][:200] + DEAD["after"][:200])
     commit(world, [Put(b"p/m%04d" % number, b"") for number in range(1_000)])
     assert len(list(world.space.versions.live.listed())) <= 4 * spans.SPAN_KEYS
+
+
+def test_listed_span_remembers_few_ranges_that_cover_all_its_deleted_keys() -> None:
+    rng, span = random.Random(1), spans.Span(b"", b"", keys=[])
+    deleted = [b"%c%d" % (rng.choice(b"axz"), rng.randrange(10**6)) for _ in range(500)]
+    for key in deleted:
+        span.update([(key, ABSENT)])
+    assert len(span.graves) <= 4 * spans.GRAVES_MAX
+    assert all(any(first <= key <= last for first, last in span.graves) for key in deleted)
+    assert not any(first <= b"m" <= last for first, last in span.graves)
 
 
 @pytest.mark.usefixtures("small_spans")
@@ -407,6 +453,19 @@ def test_busy_queue_stores_its_span_seldom_and_a_start_looks_up_few_keys() -> No
     world.storage.get = lambda key: looked_up.append(key[:1]) or get(key)  # type: ignore[method-assign,func-returns-value]
     restart(world)
     assert looked_up.count(CURRENT) <= live.REPLAY_KEYS_MAX and not world.space.versions.live.is_worn
+
+
+@pytest.mark.usefixtures("small_spans")
+@pytest.mark.parametrize("recent_bytes", [300, 1 << 20])
+def test_frequent_restarts_neither_lose_the_index_nor_lengthen_its_catching_up(
+    recent_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", recent_bytes)
+    world = with_live_keys()
+    for first in range(0, 1_000, 50):
+        commit(world, [Put(key, b"") for key in DEAD["after"][first : first + 50]])
+        assert work_of(world, lambda: restart(world)) <= live.REPLAY_KEYS_MAX + 100
+        assert not world.space.versions.live.is_worn
 
 
 @pytest.mark.usefixtures("small_spans")
