@@ -53,7 +53,7 @@ class KeySearch:
             if end == start + b"\0":
                 rows = [(start, versions.current(start))]
             else:
-                rows, following = versions.rows(start, end, ROWS_TOGETHER)
+                rows, following = versions.rows(start, end, ROWS_TOGETHER, since=self._after)
                 if following is not None:
                     self._unscanned.append((following, end))
             for key, record in rows:
