@@ -60,7 +60,7 @@ class Connection(Http2End, asyncio.Protocol):
         message_bytes_max = acceptor.request_bytes_max + MESSAGE_PREFIX_BYTES
         self._receive_window = max(message_bytes_max, frames.DEFAULT_WINDOW_BYTES)  # of each stream
         self._calls: dict[int, Call] = {}
-        self._out: list[bytes] = []
+        self._out: list[bytes | memoryview] = []
         self._is_flush_due = False
         self._unsent: dict[int, _Unsent] = {}
         self._unsent_replies = 0  # entries of _unsent that are the last message of a finished call
@@ -533,13 +533,14 @@ class Connection(Http2End, asyncio.Protocol):
 
     def _send_part(self, unsent: _Unsent) -> bool:
         """Send as much of a message as the windows allow; return whether it is now fully sent."""
-        data, stream = unsent.data, unsent.call.stream
+        data, stream = memoryview(unsent.data), unsent.call.stream
         while unsent.offset < len(data):
             room = min(self._window, self._stream_window + unsent.call.credit, frames.FRAME_BYTES_MAX)
             if room <= 0:
                 return False
             part = data[unsent.offset : unsent.offset + room]
-            self._write(frames.frame(frames.DATA, 0, stream, part))
+            self._write(frames.HEADER.pack(len(part) >> 8, len(part) & 0xFF, frames.DATA, 0, stream))
+            self._out.append(part)  # a view: a response of many megabytes is copied only by ``flush``
             unsent.offset += len(part)
             unsent.call.credit -= len(part)
             self._window -= len(part)
@@ -560,7 +561,7 @@ class Connection(Http2End, asyncio.Protocol):
         self._is_flush_due = False
         out, self._out = self._out, []
         if self._transport is not None and out and not self._transport.is_closing():
-            self._transport.write(out[0] if len(out) == 1 else b"".join(out))
+            self._transport.write(b"".join(out))
 
     # -- closing ------------------------------------------------------------------------------------
 
