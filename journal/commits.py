@@ -163,13 +163,13 @@ class Interest(NamedTuple):
         if not self:
             return commits
         matching = []
+        prefixes, keys = self
         for commit in commits:
-            changes = tuple([change for change in commit.changes if self.covers(change.key)])
-            if len(changes) == len(commit.changes):
-                matching.append(commit)
-            elif changes:
-                matching.append(commit._replace(changes=changes))
-        return [commit for commit in matching if commit.changes]
+            changes = [each for each in commit.changes if each.key in keys or each.key.startswith(prefixes)]
+            if changes:
+                is_whole = len(changes) == len(commit.changes)
+                matching.append(commit if is_whole else Commit(*commit[:-1], tuple(changes)))
+        return matching
 
 
 EVERYTHING: Final = Interest()

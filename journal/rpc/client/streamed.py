@@ -14,7 +14,7 @@ from journal.pages import Page
 from journal.rpc.client.replies import present
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
-from journal.types import Revision, Slot
+from journal.types import Revision
 
 
 def decoded(method: Method, data: bytes) -> Any:
@@ -38,21 +38,17 @@ def _unpack_commits(packed: bytes) -> list[Commit]:
     """Return the commits of ``TailMessage.packed``. Raises ``ProtocolViolation``."""
     if not packed:
         return []
+    new = tuple.__new__  # twice as fast as the constructor of a named tuple
+    commits = []
     try:
-        return [
-            Commit(
-                Revision(revision),
-                Slot(slot),
-                time_ms,
-                client,
-                sequence,
-                label,
-                tuple([Change(key, value, lease) for key, value, lease in changes]),
-            )
-            for revision, slot, time_ms, client, sequence, label, changes in msgpack.unpackb(packed)
-        ]
+        for revision, slot, time_ms, client, sequence, label, raws in msgpack.unpackb(packed, use_list=False):
+            changes = []
+            for key, value, lease in raws:
+                changes.append(new(Change, (key, value, lease)))
+            commits.append(new(Commit, (revision, slot, time_ms, client, sequence, label, tuple(changes))))
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise ProtocolViolation(f"commits do not decode: {error}") from error
+    return commits
 
 
 def page_of(reply: pb.ScanReply) -> Page:

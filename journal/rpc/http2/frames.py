@@ -234,16 +234,16 @@ def whole_reply(stream: int, message: bytes) -> bytes:
     )
 
 
-def whole_message(stream: int, message: bytes) -> bytes:
-    """Return the DATA frames that carry one message of a streamed response, with its length prefix."""
+def whole_message(stream: int, message: bytes) -> tuple[bytes, ...]:
+    """Return the DATA frames that carry one message of a streamed response, with its length prefix, as parts
+    to be joined. A short message is not copied, because many tails send the same one at once."""
     length = len(message)
     size = min(length + MESSAGE_PREFIX_BYTES, FRAME_BYTES_MAX)
     end = size - MESSAGE_PREFIX_BYTES
     head = _DATA_HEAD.pack(size >> 8, size & 0xFF, DATA, 0, stream, 0, length)
     if end == length:
-        return head + message
-    view = memoryview(message)
-    return b"".join((head, view[:end], pieces(stream, view[end:], is_last=False)))
+        return head, message
+    return head, message[:end], pieces(stream, memoryview(message)[end:], is_last=False)
 
 
 def failure(

@@ -457,7 +457,8 @@ class Connection(Http2End, asyncio.Protocol):
         if size <= min(self._window, self._stream_window + call.credit) and call.stream not in self._unsent:
             call.credit -= size
             self._window -= size
-            self._write(frames.whole_message(call.stream, message))
+            for part in frames.whole_message(call.stream, message):
+                self._write(part)
         else:
             self._send_later(call, message, is_last=False)
         return not (self._is_paused or call.stream in self._unsent)

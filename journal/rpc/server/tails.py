@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -49,6 +49,8 @@ client that receives nothing eventually considers the node dead (``ClientConfig.
 QUEUED_SILENCE_S = 1.0
 """A tail that waits this long for read time is sent an empty message, so that no client times out."""
 _SNAPSHOT_KEYS = 500
+_CHANGE_BYTES = 16
+"""Estimated size of an encoded change without its key and value."""
 
 
 class Piece(NamedTuple):
@@ -84,8 +86,8 @@ class Tails:
         self._edge = edge
         self._heartbeats = heartbeats or Heartbeats()
         self._runs: Runs[list[Piece]] = Runs(edge.node.tails, edge.node.space)
-        self._last_header: tuple[tuple[object, ...], bytes] = (), b""
-        """The header encoded last, by its fields. All tails that keep up need the same one."""
+        self._last_message: tuple[tuple[object, ...], bytes] = (), b""
+        """The message encoded last, by its fields. All tails that keep up send the same one."""
         self._progress = _ProgressScheduler(edge)
         edge.closing.add_done_callback(lambda _closing: self._progress.wake_all())
 
@@ -145,7 +147,7 @@ class Tails:
             if waiter.is_due or not await waiter.wait(self._progress.timeout_s(progress_s)):
                 if watch.first is not None:
                     continue
-                message = self._header(waiter.sent, space.revision)
+                message = self._message(waiter.sent, space.revision)
                 self._progress.note_sent(waiter, space.revision)
                 await writer.write(message)
         raise edge.stopping()
@@ -171,12 +173,12 @@ class Tails:
             await self._await_share(granted, partial(self._idle_message, waiter), progress_s, writer)
             return
         for last, body in pieces:
-            message = self._header(waiter.sent, last) + body
+            message = self._message(waiter.sent, last, body)
             self._progress.note_sent(waiter, last)
             await writer.write(message)
         budget.release(writer, writer.caller.address)
         if not pieces and waiter.sent < read_to and waiter.has_waited:
-            message = self._header(waiter.sent, read_to)
+            message = self._message(waiter.sent, read_to)
             self._progress.note_sent(waiter, read_to)
             await writer.write(message)
         elif not pieces:  # nothing matched, and this may repeat for long: yield to other tasks
@@ -197,7 +199,7 @@ class Tails:
         return run
 
     def _idle_message(self, waiter: _TailWaiter) -> bytes:
-        return self._header(waiter.sent, waiter.sent)
+        return self._message(waiter.sent, waiter.sent)
 
     async def _await_share(
         self, reading: asyncio.Future[Any], empty: Callable[[], bytes], progress_s: float, writer: Writer
@@ -221,7 +223,7 @@ class Tails:
         def message_of(page: pb.SnapshotPage) -> bytes:
             nonlocal begin
             page.begin, begin = begin, False
-            return self._header(revision, revision) + pb.TailMessage(snapshot=page).SerializeToString()
+            return self._message(revision, revision, pb.TailMessage(snapshot=page).SerializeToString())
 
         def empty() -> bytes:  # a progress message would claim that the client is up to date
             return message_of(pb.SnapshotPage())
@@ -249,15 +251,16 @@ class Tails:
         items, following = space.scan(start, end, revision, _SNAPSHOT_KEYS, limits.scan_bytes_max)
         return pb.SnapshotPage(records=[pack_record(key, record) for key, record in items]), following
 
-    def _header(self, sent: Revision, last: Revision) -> bytes:
-        """Encode the header of a message that covers the revisions in (``sent``, ``last``]. Encoded commits
-        may be appended, since protobuf merges concatenated messages."""
+    def _message(self, sent: Revision, last: Revision, body: bytes = b"") -> bytes:
+        """Encode a message that covers the revisions in (``sent``, ``last``]. ``body`` encodes its other
+        fields, and is just appended, since protobuf merges concatenated messages."""
         node = self._edge.node
-        fields = sent, last, node.space.revision, node.history
-        if fields != self._last_header[0]:
-            header = pb.TailMessage(first=sent + 1, last=last, current=fields[2], history=fields[3])
-            self._last_header = fields, header.SerializeToString()
-        return self._last_header[1]
+        current, history = node.space.revision, node.history
+        fields = sent, last, current, history, body
+        if fields != self._last_message[0]:
+            header = pb.TailMessage(first=sent + 1, last=last, current=current, history=history)
+            self._last_message = fields, header.SerializeToString() + body
+        return self._last_message[1]
 
 
 def checked_interest(request: pb.TailRequest) -> Interest:
@@ -276,32 +279,33 @@ def checked_interest(request: pb.TailRequest) -> Interest:
 
 def _encode(chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> Iterator[Piece]:
     """Yield the commits of a chunk for as many messages as are needed; none if the filter hides all."""
-    batch: list[tuple[Commit, list[Change]]] = []
-    size, is_all, packed = 0, not wanted, form is _Form.PACKED
-    for commit in chunk.commits:
-        changes = [change for change in commit.changes if is_all or wanted.covers(change.key)]
-        if not is_all and not changes:  # an unfiltered tail gets every commit, even one that changed nothing
-            continue
-        weight = 64 + len(commit.label) + sum(map(_size, changes))
-        if batch and size + weight > bytes_max:
-            yield Piece(Revision(commit.revision - 1), _body(batch, packed))
-            batch, size = [], 0
-        if weight > bytes_max and form is _Form.IN_PARTS:
-            *parts, changes = _parts(changes, bytes_max)
-            for part in parts:
-                body = pb.TailMessage(part=map(_typed, part)).SerializeToString()
-                yield Piece(Revision(commit.revision - 1), body)
-        batch.append((commit, changes))
+    batch: list[Commit] = []
+    size, packed = 0, form is _Form.PACKED
+    for commit in wanted.of(chunk.commits):  # an unfiltered tail gets even a commit that changed nothing
+        weight = 64 + len(commit.label)
+        for key, value, _lease in commit.changes:
+            weight += len(key) + len(value or b"") + _CHANGE_BYTES
+        if size + weight > bytes_max:
+            if batch:
+                yield Piece(Revision(commit.revision - 1), _body(batch, packed))
+                batch, size = [], 0
+            if weight > bytes_max and form is _Form.IN_PARTS:
+                *parts, rest = _parts(commit.changes, bytes_max)
+                for part in parts:
+                    body = pb.TailMessage(part=map(_typed, part)).SerializeToString()
+                    yield Piece(Revision(commit.revision - 1), body)
+                commit = commit._replace(changes=tuple(rest))
+        batch.append(commit)
         size += weight
     if batch:
         yield Piece(chunk.last, _body(batch, packed))
 
 
 def _size(change: Change) -> int:
-    return len(change.key) + len(change.value or b"") + 16
+    return len(change.key) + len(change.value or b"") + _CHANGE_BYTES
 
 
-def _parts(changes: list[Change], bytes_max: int) -> list[list[Change]]:
+def _parts(changes: Sequence[Change], bytes_max: int) -> list[list[Change]]:
     parts: list[list[Change]] = [[]]
     bytes_left = bytes_max
     for change in changes:
@@ -317,9 +321,9 @@ def _typed(change: Change) -> pb.Change:
     return pb.Change(key=change.key, value=change.value, lease=change.lease)
 
 
-def _body(batch: list[tuple[Commit, list[Change]]], packed: bool) -> bytes:
-    if packed:
-        return pb.TailMessage(packed=pack_commits(batch)).SerializeToString()
+def _body(batch: list[Commit], packed: bool) -> bytes:
+    if packed:  # the fields of ``Commit`` and ``Change`` are in the order of ``TailMessage.packed``
+        return pb.TailMessage(packed=msgpack.packb(batch)).SerializeToString()
     commits = [
         pb.Commit(
             revision=commit.revision,
@@ -328,29 +332,11 @@ def _body(batch: list[tuple[Commit, list[Change]]], packed: bool) -> bytes:
             client=commit.client,
             sequence=commit.sequence,
             label=commit.label,
-            changes=map(_typed, changes),
+            changes=map(_typed, commit.changes),
         )
-        for commit, changes in batch
+        for commit in batch
     ]
     return pb.TailMessage(commits=commits).SerializeToString()
-
-
-def pack_commits(batch: list[tuple[Commit, list[Change]]]) -> bytes:
-    """Return commits in the packed form of ``TailMessage.packed``."""
-    raws: list[Any] = [
-        [
-            commit.revision,
-            commit.slot,
-            commit.time_ms,
-            commit.client,
-            commit.sequence,
-            commit.label,
-            [[change.key, change.value, change.lease] for change in changes],
-        ]
-        for commit, changes in batch
-    ]
-    packed: bytes = msgpack.packb(raws)
-    return packed
 
 
 # -- waiting ------------------------------------------------------------------------------------
