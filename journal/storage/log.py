@@ -228,6 +228,21 @@ class LogStore:
             expected = Slot(expected + 1)
         return records
 
+    def values(self, first: Slot, last: Slot) -> Iterator[bytes]:
+        """Yield the values of the folded slots ``first`` to ``last``, at a third of the cost of ``read``.
+        Raises ``RecordDamaged`` at one that is corrupt or missing."""
+        records = self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1))
+        for slot in range(first, last + 1):
+            key, raw = next(records, (b"", b""))
+            if int.from_bytes(key[1:]) != slot:
+                raise self.missing(Slot(slot))
+            try:
+                value = verify_checksum(key, raw)[_BALLOT.size :]
+            except RecordDamaged as error:
+                self.on_damage(error)
+                raise
+            yield value
+
     def missing(self, slot: Slot) -> RecordDamaged:
         """Report to ``on_damage`` that the value of ``slot`` is missing, and return the error."""
         error = RecordDamaged(number_key(ACCEPTED, slot), GONE)

@@ -368,6 +368,7 @@ async def _record_end(world: World) -> None:
     for host in needed(world):
         if not host.is_disk_damaged or await _await_repair(world, host):
             await _record_node(world, host)
+            world.watch.check_lagging_tails(host)
 
 
 async def _await_repair(world: World, host: Host) -> bool:

@@ -11,11 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 import msgpack
 
 from journal.client.leases import Lease, sure_s
-from journal.commits import Commit, commits
+from journal.commits import Commit, commits, interest
 from journal.entries import KIND_COMPACTION, KIND_MEMBERSHIP, kind_of, unpack_compaction
 from journal.errors import JournalError
 from journal.node.inbox import INBOX_MESSAGES_MAX
@@ -36,7 +37,7 @@ from tests.sim.turns import TurnBudgetChecker, congest, set_small_budgets
 
 if TYPE_CHECKING:
     from journal.node import Node
-    from tests.sim.host import Life
+    from tests.sim.host import Host, Life
     from tests.sim.world import World
 
 _BALLOT_BYTES = 12
@@ -246,6 +247,38 @@ class Watch:
             is_right = False
         if not is_right:
             self._world.violate("a tail shows what was chosen", f"node {life.host.number}, after {after}")
+
+    def check_lagging_tails(self, host: Host) -> None:
+        """Check that a filtered tail gets the same changes through its keys' records and through the index of
+        the log as there were. Simulated clients lag too little to use either."""
+        node = host.node
+        if node is None or host.is_disk_damaged:
+            return
+        after = node.space.slots.oldest_tail
+        retained = self.commits[after : node.space.revision]
+        keys = [change.key for commit in retained for change in commit.changes]
+        if not keys:
+            return
+        wanted = interest([keys[0][:-1] or keys[0]], keys[-1:])
+        for searches in (True, False):
+            watch = node.tails.watch(wanted, lambda: None, after)
+            received: list[Commit] = []
+            with patch.multiple("journal.node.fold.tails", NEAR_BYTES_MAX=-1, SEARCH_COST_MIN=10**9):
+                while watch.first is not None:
+                    received += wanted.of(node.tails.take(watch, 4096, searches=searches).commits)
+            node.tails.unwatch(watch)
+            expected = wanted.of(retained)
+            if searches:  # it may omit commits that only created and deleted a key
+                delivered = {commit.revision for commit in received}
+                expected = [
+                    commit
+                    for commit in expected
+                    if commit.revision in delivered
+                    or any(node.space.get(change.key, commit.revision - 1) for change in commit.changes)
+                    or any(change.value is not None for change in commit.changes)
+                ]
+            if received != expected:
+                self._world.violate("a tail shows what was chosen", f"node {host.number}, tail of {wanted}")
 
     def _first(self, life: Life, slot: Slot, entry: bytes, folded: Folded) -> None:
         """Check and record a slot that no node has folded before."""

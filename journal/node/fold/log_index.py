@@ -191,12 +191,11 @@ class LogIndex:
         if slot_commits is None and step.may_decode:
             folded = next(self._slots_from(Slot(slot), Slot(slot)))
             slot_commits = folded.decoded()
-            self._keep(folded, sum([len(commit.changes) for commit in slot_commits]), step)
+            self._keep(folded, slot_commits, sum([len(commit.changes) for commit in slot_commits]), step)
         return slot_commits
 
-    def _keep(self, folded: FoldedSlot, changes: int, step: Step) -> int:
+    def _keep(self, folded: FoldedSlot, slot_commits: list[Commit], changes: int, step: Step) -> int:
         """Cache a decoded slot and charge ``step`` for it; return its size."""
-        slot_commits = folded.decoded()
         changes = max(changes, len(slot_commits))
         size = folded.size + CHANGE_BYTES * changes
         self._decoded.put(folded.slot, slot_commits, size)
@@ -214,7 +213,7 @@ class LogIndex:
         first, decoded_bytes = Revision(0), 0
         for folded in self._slots_from(self._slot_of(Revision(step.last + 1)), None):
             first, count = first or folded.first, len(keys)
-            for commit in folded.decoded():
+            for commit in (slot_commits := folded.decoded()):
                 place = (commit.revision - first) << _INDEX_BITS
                 for change in commit.changes:
                     keys.append(change.key)
@@ -222,7 +221,7 @@ class LogIndex:
                     place += 1
             slots.append(folded.slot)
             slot_lasts.append(folded.last)
-            decoded_bytes += self._keep(folded, len(keys) - count, step)
+            decoded_bytes += self._keep(folded, slot_commits, len(keys) - count, step)
             if folded.last == last_max or step.work >= work_max:
                 break
         order = sorted(range(len(keys)), key=keys.__getitem__)

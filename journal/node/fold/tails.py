@@ -43,8 +43,6 @@ SEARCH_COST_MIN, SEARCH_COST_MAX = 256, 100_000
 """Bounds on what a tail may spend on its keys' records (``key_search``). Between them, all lagging tails
 together may spend half the cost of a pass over the log, which they would share."""
 SEARCH_STEP_COST = 1_000
-LOG_READ_SLOTS, LOG_READ_BYTES = 128, 256 * 1024
-"""How much of the log is read from storage at once."""
 
 
 class TailChunk(NamedTuple):
@@ -375,10 +373,10 @@ class TailHub:
         collected: list[Commit] = []
         if after < until:
             if self._recent and self._recent[0].first <= first:
-                slots = self._slots_from(self._recent[self._position_of(first)].slot)
+                slot = self._recent[self._position_of(first)].slot
             else:
-                slots = self._slots_from(self._space.slots.of_revision(first), None, bytes_max)
-            for folded in slots:
+                slot = self._space.slots.of_revision(first)
+            for folded in self._slots_from(slot):
                 collected += folded.decoded()[max(0, first - folded.first) :]
                 last, bytes_max = folded.last, bytes_max - folded.size
                 if last >= until or bytes_max <= 0:
@@ -386,40 +384,30 @@ class TailHub:
             assert last > after, (after, self._space.revision)
         return TailChunk(first, last, collected)
 
-    def _slots_from(
-        self, first: Slot, last: Slot | None = None, read_bytes: int = LOG_READ_BYTES
-    ) -> Iterator[FoldedSlot]:
+    def _slots_from(self, first: Slot, last: Slot | None = None) -> Iterator[FoldedSlot]:
         """Yield the folded slots from ``first`` to ``last`` that made revisions. They end early at a damaged
         one, and raise ``RecordDamaged`` if there was none before it."""
         last = last or self._space.applied
         # In a later slot, storage may still hold a value that this node accepted and that was not chosen.
-        stored = min(last, self._flushed, self._recent[0].slot - 1 if self._recent else last)
+        stored = Slot(min(last, self._flushed, self._recent[0].slot - 1 if self._recent else last))
         folded = None
-        try:
-            while first <= stored:
-                entries = self._log.read(first, Slot(min(stored, first + LOG_READ_SLOTS - 1)), read_bytes)
-                if not entries:
-                    raise self._log.missing(first)
-                first = Slot(entries[-1].slot + 1)
-                for entry, outcome in self._with_outcomes(entries):
+        if first <= stored:
+            outcomes = self._space.reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, stored + 1))
+            try:
+                for slot, entry in enumerate(self._log.values(first, stored), first):
+                    key, raw = next(outcomes, (b"", b""))
+                    if int.from_bytes(key[1:]) != slot:
+                        raise RecordDamaged(number_key(OUTCOME, slot), GONE)
+                    outcome = verify_checksum(key, raw)
                     _chain, before, after = OUTCOME_HEAD.unpack_from(outcome)
                     if after > before:
-                        size = len(entry.value) + len(outcome)
-                        folded = FoldedSlot(entry.slot, before + 1, after, entry.value, outcome, size)
+                        size = len(entry) + len(outcome)
+                        folded = FoldedSlot(Slot(slot), before + 1, after, entry, outcome, size)
                         yield folded
-        except RecordDamaged:
-            if folded is None:
-                raise
-            return
-        for slot in range(first, last + 1):
+            except RecordDamaged:
+                if folded is None:
+                    raise
+                return
+        for slot in range(max(first, stored + 1), last + 1):
             if slot in self._recent_by_slot:
                 yield self._recent_by_slot[slot]
-
-    def _with_outcomes(self, entries: list[AcceptedValue]) -> Iterator[tuple[AcceptedValue, bytes]]:
-        start, stop = number_key(OUTCOME, entries[0].slot), number_key(OUTCOME, entries[-1].slot + 1)
-        records = self._space.reader.iterate(start, stop)
-        for entry in entries:
-            key, raw = next(records, (stop, b""))
-            if key != (expected := number_key(OUTCOME, entry.slot)):
-                raise RecordDamaged(expected, GONE)
-            yield entry, verify_checksum(key, raw)

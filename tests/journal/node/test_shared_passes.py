@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from itertools import pairwise
 from unittest.mock import Mock
 
 import pytest
 
 from journal.commits import commits, interest
-from journal.errors import RevisionCompacted
+from journal.errors import RecordDamaged, RevisionCompacted
 from journal.node.fold import log_index, tails
 from journal.node.fold.tails import TailHub
 from journal.offers import Delete, DeleteRange, Offer, Put
@@ -19,6 +20,7 @@ from journal.rpc.etcd.events import Cursor, Events, WatchSpec
 from journal.rpc.etcd.view import fill
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.storage.log import LogStore
+from journal.storage.records import ACCEPTED, OUTCOME, number_key
 from journal.types import Ballot
 from tests.journal.space.world import LIMITS, World, batch, entry
 
@@ -138,7 +140,7 @@ class EtcdWatch:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(8), *[pytest.param(n, marks=pytest.mark.long) for n in range(8, 60)]]
+    "seed", [*range(12), *[pytest.param(n, marks=pytest.mark.long) for n in range(12, 60)]]
 )
 def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch, seed) -> None:
     rng = random.Random(seed)
@@ -146,7 +148,6 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (tails, "NEAR_BYTES_MAX", [-1, 500]),
         (tails, "SEARCH_COST_MIN", [0, 256, 10**6, 10**6]),
         (tails, "SEARCH_STEP_COST", [0, 1000]),
-        (tails, "LOG_READ_SLOTS", [1, 3, 128]),
         (log_index, "STEP_WORK_MAX", [1, 60, 6000]),
         (log_index, "STRETCHES_BYTES_MAX", [0, 5000, 10**6]),
         (log_index, "DECODED_BYTES_MAX", [0, 5000, 10**6]),
@@ -193,6 +194,23 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
     for reader in readers:
         reader.check([], journal.space.revision)
     assert not journal.hub._lagging
+    stretches = sorted(stretch[:2] for _first, stretch in journal.hub._index._stretches.items())
+    assert all(earlier[1] < later[0] for earlier, later in pairwise(stretches))
+
+
+@pytest.mark.parametrize("family", [ACCEPTED, OUTCOME])
+@pytest.mark.parametrize("damaged", [None, b"garbage"])
+@pytest.mark.parametrize("prefixes", [[], [b"k"]])
+def test_tail_stops_at_a_damaged_slot_instead_of_skipping_it(family, damaged, prefixes) -> None:
+    journal = Journal()
+    for _ in range(9):
+        journal.offer(Offer((Put(b"k", b""),)))
+    journal.flush()
+    journal.world.storage.write_now([(number_key(family, 4), damaged)], sync=True)
+    watch = journal.watch(prefixes)
+    with pytest.raises(RecordDamaged):
+        journal.catch_up([watch])
+    assert watch.first <= 4
 
 
 @pytest.fixture
@@ -214,7 +232,7 @@ def restarted(slots: int, keys_of) -> Journal:
 def test_crowd_with_busy_keys_decodes_each_slot_once_even_if_the_log_exceeds_the_caches(
     monkeypatch, decode, searches
 ) -> None:
-    monkeypatch.setattr(log_index, "STEP_WORK_MAX", 1)
+    monkeypatch.setattr(log_index, "STEP_WORK_MAX", 35)  # one slot
     monkeypatch.setattr(log_index, "STRETCHES_BYTES_MAX", 30_000)
     monkeypatch.setattr(log_index, "DECODED_BYTES_MAX", 100_000)
     monkeypatch.setattr(log_index, "LEAD_BYTES_MAX", 100_000 // 3)
