@@ -323,6 +323,12 @@ class TailHub:
         elif self._lagging:
             self._lagging.pop(watch, None)
 
+    def rewind(self, watch: Watch, first: Revision) -> None:
+        """Make ``watch`` read again from ``first``, a revision of the chunk that it took last."""
+        watch.note(first)
+        if watch.ranges:  # a new search could return nothing for many steps, and the tail would lose its turn
+            self._lagging.setdefault(watch, False)
+
     def wait(self, after: Revision, wake: Callable[[], None]) -> Callable[[], None]:
         """Call ``wake`` once, when a revision later than ``after`` exists. Return a function that cancels."""
         if self._space.revision > after:

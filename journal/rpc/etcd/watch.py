@@ -61,6 +61,8 @@ class _Events(NamedTuple):
 def _step(rest: Iterator[Response | None]) -> _Events:
     deadline = time.monotonic() + STEP_S
     for response in rest:
+        if response is not None and response.seen:
+            return _Events(response, None)  # so that a stalled client does not keep the commits in memory
         if response is not None or time.monotonic() > deadline:
             return _Events(response, rest)
     return _Events(None, None)
@@ -223,9 +225,11 @@ class _Stream:
         shares = self._edge.shares
         # This comes first: the read may have put its watch into ``_behind`` again, for later revisions.
         if self._catch_up_read is not None and self._catch_up_read[1].done():
-            (watch_id, reading), self._catch_up_read = self._catch_up_read, None
+            watch_id = self._catch_up_read[0]
             self._catching_up.remove(watch_id)
-            await self._send_events(watch_id, shares.catch_up, reading)
+            sending = self._send_events(watch_id, shares.catch_up, self._catch_up_read[1])
+            self._catch_up_read = None  # the only other reference to the events, which may have to be dropped
+            await sending
         if self._behind:
             del self._behind[watch_id := next(iter(self._behind))]
             if (first := self._watchers[watch_id].watch.first) is not None:
@@ -279,13 +283,13 @@ class _Stream:
         try:
             response, rest = await reading
             del reading
-            while rest is not None:
+            while response is not None or rest is not None:
                 if response is not None:
                     if not budget.admit(self, response.size):
                         granted = budget.wait(self, connection, response.size)
                         if not is_mid_revision:
                             # Thousands of watches may wait here, and must not each hold their events.
-                            watcher.watch.note(response.first)
+                            self._hub.rewind(watcher.watch, response.first)
                             response = rest = None
                             await granted
                             reread = partial(self._read_chunk, watcher, share)
@@ -295,6 +299,8 @@ class _Stream:
                     watcher.is_idle, is_mid_revision = False, response.fragment
                     await self._conversation.write(self._encode(watch_id, response))
                     budget.release(self, connection)
+                if rest is None:
+                    break
                 response, rest = await share.submit_first(partial(self._continue, rest, share))
             watcher.watch.delivered()
         except RevisionCompacted:

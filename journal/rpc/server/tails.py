@@ -168,7 +168,7 @@ class Tails:
             del reading
         if not budget.admit(writer, size):
             del pieces
-            watch.note(first)
+            edge.node.tails.rewind(watch, first)
             granted = budget.wait(writer, writer.caller.address, size)
             await self._await_share(granted, partial(self._idle_message, waiter), progress_s, writer)
             return

@@ -90,7 +90,7 @@ class Tail:
         until = rng.choice([None, None, self.watch.first + rng.randrange(9)])
         chunk = self.journal.hub.take(self.watch, rng.choice([1, 500, 10**6]), until=until)
         if chunk.last >= chunk.first and rng.random() < 0.1:
-            self.watch.note(chunk.first)
+            self.journal.hub.rewind(self.watch, chunk.first)
         else:
             self.check(chunk.commits, chunk.last)
 
@@ -117,7 +117,7 @@ class EtcdWatch:
         chunk = self.journal.hub.take(self.watch, rng.choice([1, 500, 10**6]), searches=rng.random() < 0.9)
         for response in filter(None, self.journal.events.responses(self.spec, self.cursor, chunk)):
             if rng.random() < 0.1:  # as when it has to wait for the send budget
-                self.watch.note(response.first)
+                self.journal.hub.rewind(self.watch, response.first)
                 return
             self.check(pb.WatchResponse.FromString(b"".join(response.events)).events, response.last)
         self.check([], chunk.last)
@@ -267,6 +267,15 @@ def test_watches_that_arrive_one_after_another_stop_searching_once_a_pass_would_
         assert not journal.hub._index.covers(1)
         journal.catch_up([journal.watch(exact=[b"%d" % key])], searches=True)
     assert journal.hub._index.covers(1)
+
+
+def test_watch_that_is_rewound_gets_its_commit_again_in_the_next_step(monkeypatch) -> None:
+    monkeypatch.setattr(tails, "SEARCH_STEP_COST", 0)
+    journal = restarted(2, lambda slot: [b"%d" % key for key in range(1 if slot else 50)])
+    watch = journal.watch([b"0", b"1"], after=50)
+    assert journal.catch_up([watch], searches=True) == ([[51]], 2)
+    journal.hub.rewind(watch, 51)
+    assert journal.catch_up([watch], searches=True) == ([[51]], 1)
 
 
 def test_crowd_does_not_scan_a_large_range_once_for_each_watch(monkeypatch) -> None:
