@@ -11,8 +11,9 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -70,8 +71,11 @@ def inside(side: str, folder: Path, names: Sequence[str], peers: Path) -> Figure
     return SIDES[side](folder, ROWS[names[0]].slots or FEW, peers, measure)
 
 
-def enclose(side: str, names: Sequence[str], peers: Path) -> Figures:
+def enclose(side: str, names: Sequence[str], peers: Path, cleanup: ExitStack) -> Figures:
+    """``cleanup`` deletes the side's files. Without a journal, ext4 is slow to make files for minutes after
+    many were deleted, so that waits until all sides were measured."""
     folder = Path(tempfile.mkdtemp(prefix="synod-bench-"))
+    cleanup.callback(shutil.rmtree, folder, ignore_errors=True)
     own = [sys.executable, "-m", "scripts.bench.tasks", *names, f"--only={side}", f"--peers={peers}"]
     reaped = ["sh", "-c", '"$@"; exit $?', "-", *own, f"--inside={folder}"]
     before = _groups(folder)
@@ -80,7 +84,6 @@ def enclose(side: str, names: Sequence[str], peers: Path) -> Figures:
         subprocess.run(enclosed(reaped), stdout=sys.stderr, check=True)
         return dict(json.loads((folder / "figures.json").read_text()))
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
         for group in sorted(_groups(folder) - before, reverse=True):
             with suppress(OSError):
                 group.rmdir()
@@ -134,14 +137,14 @@ def main() -> int:
     rounds: dict[str, dict[str, list[float]]] = {
         side: {} for side in SIDES if side in (options.only or SIDES)
     }
-    for slots in [MANY, FEW, IDLE, UP] * options.rounds:
-        for side, figures in rounds.items():
+    with ExitStack() as cleanup:
+        for slots, (side, figures) in product([MANY, FEW, IDLE, UP] * options.rounds, rounds.items()):
             own = [it for it in names if ROWS[it].slots == slots and _takes_part(side, it)]
             if not own:
                 continue
             print(f"measuring {side}: {', '.join(own)}", file=sys.stderr)
             try:
-                for name, figure in enclose(side, own, peers).items():
+                for name, figure in enclose(side, own, peers, cleanup).items():
                     figures.setdefault(name, []).append(figure)
             except subprocess.CalledProcessError:
                 print(f"bench: {side} could not be measured", file=sys.stderr)

@@ -7,6 +7,7 @@ import shlex
 import statistics
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -116,10 +117,16 @@ async def idle(_run: Run, _folder: Path) -> float:
     return _mib() - psutil.Process().memory_full_info().pss / 2**20
 
 
+def _is_enclosed() -> bool:
+    """Say whether this process is the first child in a PID namespace, as ``enclose`` starts it."""
+    return (os.getppid(), os.getpid()) == (1, 2)
+
+
 def _processes() -> list[psutil.Process]:
-    """Return this process and all below it, but for tasks."""
+    """Return a side's processes, but for tasks. One that has detached is below its namespace's first."""
     own, found = psutil.Process(), []
-    for process in (own, *own.children(recursive=True)):
+    root = psutil.Process(1) if _is_enclosed() else own
+    for process in (root, *root.children(recursive=True)):
         with suppress(psutil.NoSuchProcess):
             if process.name() not in ("sh", "dash"):
                 found.append(process)
@@ -135,14 +142,15 @@ def _mib() -> float:
 
 
 def _cpu_s() -> dict[str, float]:
-    """Return the CPU time so far by program; that of processes that have ended counts as ``tasks``."""
-    used = {"tasks": 0.0}
+    """Return the CPU time so far by program, and that of the ended children of each."""
+    used: defaultdict[str, float] = defaultdict(float)
     for process in _processes():
         with suppress(psutil.NoSuchProcess):
             words, times = " ".join(process.cmdline()), process.cpu_times()
-            parts = ("supervisor.py", "synod node", "synod agent", "synod scheduler")
+            parts = ("supervisor.py", "synod node", "synod agent", "synod scheduler", "synod api")
             name = next((part for part in parts if part in words), "client and others")
             name = name.removeprefix("synod ").removesuffix(".py")
-            used[name] = used.get(name, 0.0) + times.user + times.system
-            used["tasks"] += times.children_user + times.children_system
+            used[name] += times.user + times.system
+            children = "tasks" if name == "supervisor" else "other ended processes"
+            used[children] += times.children_user + times.children_system
     return used
