@@ -167,9 +167,9 @@ class ClusterState:
     def is_set_aside(self, cluster: str, task: str) -> bool:
         """Say whether a task may well be running, but a record that would tell is invalid: its own, its
         instance's or its service's. Such a task is left as it is: it is not stopped and keeps its traffic."""
-        if not self.invalid:
+        if not (self._tables.invalid or self._tables.deferred.kinds):
             return False
-        view = self.task(cluster, task)
+        view = self.task(cluster, task)  # a lazy state decodes this one, and stays lazy about the others
         if view is not None and view.desired_status is DesiredStatus.STOPPED:
             return False
         if (cluster, task) in self._tables.invalid_of_task:
@@ -178,8 +178,9 @@ class ClusterState:
             return False
         related = [keys.instance(cluster, view.instance), keys.alive(cluster, view.instance)]
         if service := view.task.service:
+            self._decoded((Kind.SERVICE_TASK,))
             related += keys.service(cluster, service), keys.service_task(cluster, service, task)
-        return any(key in self.invalid for key in related)
+        return any(key in self.invalid_so_far for key in related)
 
     def records(self, kind: Kind, *outer: str) -> Mapping[str, At[Any]]:
         """Return the records of a kind that has no index of its own, in order, by the last name in their key.

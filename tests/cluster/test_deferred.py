@@ -135,6 +135,20 @@ def test_a_task_is_decoded_when_it_is_asked_for_and_never_if_it_is_deleted_first
     assert len(decoded) == 1 + 98
 
 
+def test_asking_if_a_task_is_set_aside_decodes_only_that_task(decoded: list[Kind]) -> None:
+    state = with_tasks(100)
+    state.apply(NaiveCommit(Revision(2), (NaiveChange(keys.status(C, "i", "t2"), b"broken"),)))
+    assert [state.is_set_aside(C, task) for task in ("t1", "t2")] == [False, True]
+    assert decoded == [Kind.TASK, Kind.TASK, Kind.STATUS]
+
+
+def test_a_task_is_set_aside_for_a_line_of_its_service_that_was_not_decoded_yet() -> None:
+    state, task = ClusterState(lazy=True), Task(task_definition="web:1", cpu=1, memory=1, group="service:web")
+    records = {keys.task(C, "i", "t1"): task.pack(), keys.service_task(C, "web", "t1"): b"broken"}
+    state.load([(key, value, Revision(1)) for key, value in records.items()], Revision(1))
+    assert state.is_set_aside(C, "t1")
+
+
 def test_what_goes_with_the_state_does_so_once_it_was_asked_for() -> None:
     state = with_tasks(3)
     counts = state.counts(C)
