@@ -4,6 +4,11 @@ While a relay is open, its tasks are written down and started one by one, and no
 good after its last task, after ``RELAY_S``, or when a task fails or is to stop. ``reconcile`` then reports
 those that have ended together, and hands back those that were never written down.
 
+A commit costs the nodes and every replica as much as several tasks do. So a relay whose tasks have all
+succeeded stays open for a moment while most others still run. Those that close together are reported and
+refilled together, and so tend to finish together the next time, without a wait. A relay waits no longer than
+it has spent between its tasks: if that was little, the machine keeps up, and an idle slot would be a loss.
+
 Nothing of this is stored. An agent opens only relays that are placed while it follows the journal, so it
 never starts a task that the agent before it may have handed back.
 """
@@ -21,6 +26,9 @@ from cluster.state import At
 from journal.types import Revision
 from journal.util.lazy import dataclass
 
+LINGER_S = RELAY_S / 10
+"""How long a finished relay may wait for others."""
+
 
 @dataclass(slots=True, eq=False)
 class _Relay:
@@ -29,11 +37,15 @@ class _Relay:
     left: deque[str]
     """It is the turn of the first of these."""
     closes_at: float
+    busy_until: float
+    """When it opened, plus the time that its ended tasks ran."""
 
 
 class Relays:
     def __init__(self) -> None:
         self._open: list[_Relay] = []
+        self._finished: list[_Relay] = []
+        """Open too, but no task of theirs is left."""
         self._heard: Revision | None = None
         self.in_turn: set[str] = set()
         self.resting: set[str] = set()
@@ -41,7 +53,7 @@ class Relays:
 
     @property
     def wake_at(self) -> float:
-        return self._open[0].closes_at if self._open else float("inf")
+        return min((relay.closes_at for relay in (*self._open[:1], *self._finished)), default=float("inf"))
 
     def open_new(
         self,
@@ -64,7 +76,7 @@ class Relays:
                 followers.setdefault(link.claim_of, []).append((link.index, task))
         for first, others in sorted(followers.items()):
             tasks = (first, *(task for _, task in sorted(others)))
-            self._open.append(_Relay(tasks, deque(tasks), now + RELAY_S))
+            self._open.append(_Relay(tasks, deque(tasks), now + RELAY_S, now))
             self.in_turn.add(first)
             self.resting.update(tasks[1:])
 
@@ -85,20 +97,36 @@ class Relays:
             has_succeeded = _verdict(local[current], containers) if current in local else None
             if has_succeeded:
                 relay.left.popleft()
+                relay.busy_until += _ran_s(local[current], containers)
             goes_on = relay.left and now < relay.closes_at and has_succeeded is not False
-            if not (goes_on and _is_wanted(desired, first) and _is_wanted(desired, relay.left[0])):
-                moved += self._close(relay)
+            if not relay.left:
+                moved.append(current)
+                self._finish(relay, current, now)
+            elif not (goes_on and _is_wanted(desired, first) and _is_wanted(desired, relay.left[0])):
+                moved += self._close(relay, self._open)
             elif has_succeeded:
                 moved += (turns := (current, relay.left[0]))
                 self.in_turn.symmetric_difference_update(turns)
                 self.resting.symmetric_difference_update(turns)
+        if len(self._finished) >= len(self._open) or now >= self.wake_at:
+            moved += self._close_each(self._finished)
         return moved
 
     def close_all(self) -> list[str]:
-        return [task for relay in list(self._open) for task in self._close(relay)]
+        return self._close_each(self._open) + self._close_each(self._finished)
 
-    def _close(self, relay: _Relay) -> tuple[str, ...]:
+    def _finish(self, relay: _Relay, last: str, now: float) -> None:
         self._open.remove(relay)
+        self._finished.append(relay)
+        relay.closes_at = min(relay.closes_at, now + min(LINGER_S, now - relay.busy_until))
+        self.in_turn.discard(last)
+        self.resting.add(last)
+
+    def _close_each(self, relays: list[_Relay]) -> list[str]:
+        return [task for relay in list(relays) for task in self._close(relay, relays)]
+
+    def _close(self, relay: _Relay, among: list[_Relay]) -> tuple[str, ...]:
+        among.remove(relay)
         self.in_turn.difference_update(relay.tasks)
         self.resting.difference_update(relay.tasks)
         return relay.tasks
@@ -106,6 +134,11 @@ class Relays:
 
 def _is_wanted(desired: Mapping[str, At[Task]], task: str) -> bool:
     return task in desired and desired[task].record.desired_status is DesiredStatus.RUNNING
+
+
+def _ran_s(local: LocalTask, containers: Mapping[tuple[str, str], ContainerState]) -> float:
+    states = states_of(local, containers).values()
+    return max(it.stopped_at - it.started_at if it.started_at and it.stopped_at else 0.0 for it in states)
 
 
 def _verdict(local: LocalTask, containers: Mapping[tuple[str, str], ContainerState]) -> bool | None:

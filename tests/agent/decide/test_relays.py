@@ -197,7 +197,7 @@ async def test_no_machine_gets_relays_while_one_may_run_an_older_scheduler(tmp_p
         if then == "is upgraded":
             await made.machine("old")
             await made.here.until_connected(2)
-        await made.submit()
+        await made.submit(count=2 * COUNT)  # enough wait, even if all four slots become free together
         assert bool((await made.judged()).followers) == (then != "stays")
 
 
