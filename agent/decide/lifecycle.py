@@ -27,6 +27,7 @@ from journal.util.lazy import dataclass
 States = Mapping[str, ContainerState]
 """By the container's name; every container of the task is there."""
 
+_CREATED = ContainerState()
 _AWAITED = {
     DependencyCondition.COMPLETE: "it must exit",
     DependencyCondition.SUCCESS: "it must exit with code 0",
@@ -154,4 +155,4 @@ def _holds(
 
 def states_of(local: LocalTask, known: Mapping[tuple[str, str], ContainerState]) -> dict[str, ContainerState]:
     """Return the state of each container of a task; of one that nothing is known of, CREATED."""
-    return {c.name: known.get((local.id, c.name), ContainerState()) for c in local.containers}
+    return {c.name: known.get((local.id, c.name), _CREATED) for c in local.containers}

@@ -244,9 +244,14 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
         definition = with_replaced_volumes(definition, task.replaced_volumes)
         runtime = runtime_for(definition, view.runtimes, task.overrides)
         local = LocalTask(
-            id=task_id, task=task, revision=desired.revision, definition=definition, runtime=runtime
+            id=task_id,
+            task=task,
+            revision=desired.revision,
+            definition=definition,
+            runtime=runtime,
+            boot=view.boots.current,
         )
-        plan.actions.append(WriteDown(replace(local, boot=view.boots.current)))
+        plan.actions.append(WriteDown(local))
         return
     plan.actions.append(Report(task_id, desired, status, before))
 

@@ -35,6 +35,7 @@ PARENT_DEFAULT = "synod"
 MEMORY_MIB_MIN = 6
 """Less starts no process; Docker and the ECS agent round up to it too."""
 PERIOD_US = 100_000
+"""The kernel gives it to every new group."""
 QUOTA_US_MIN = 1_000
 SHARES_MIN = 2
 WEIGHT_DEFAULT, WEIGHT_MAX = 100, 10_000
@@ -211,8 +212,7 @@ class Cgroups:
         if cpu:
             quota = max(QUOTA_US_MIN, cpu * PERIOD_US // CPU_UNITS_A_CORE)
             if self.version == 1:
-                _write(self._roots["cpu"] / group / "cpu.cfs_period_us", PERIOD_US)
-                _write(self._roots["cpu"] / group / "cpu.cfs_quota_us", quota)
+                _write(f"{self._roots['cpu']}/{group}/cpu.cfs_quota_us", quota)
             else:
                 _write(self._roots["cpu"] / group / "cpu.max", f"{quota} {PERIOD_US}")
 
@@ -345,15 +345,18 @@ class Cgroups:
 
     def _set_swap(self, group: str, most_mib: int) -> None:
         """Limit swap, as far as the kernel counts it: one that does not says so by having no such file."""
-        folder = self._roots["memory"] / group
+        folder = f"{self._roots['memory']}/{group}"
         if self.version == 2:
-            _write_if_there(folder / "memory.swap.max", most_mib << 20)
+            _write_if_there(f"{folder}/memory.swap.max", most_mib << 20)
             return
-        limit = read_or_empty(folder / "memory.limit_in_bytes").strip()
-        if limit.isdecimal() and int(limit) < UNLIMITED_V1 and (folder / MEMORY_AND_SWAP_V1).exists():
-            _write(folder / MEMORY_AND_SWAP_V1, int(limit) + (most_mib << 20))
+        limit, both = (
+            read_or_empty(f"{folder}/memory.limit_in_bytes").strip(),
+            f"{folder}/{MEMORY_AND_SWAP_V1}",
+        )
+        if limit.isdecimal() and int(limit) < UNLIMITED_V1 and os.access(both, os.F_OK):
+            _write(both, int(limit) + (most_mib << 20))
         elif not most_mib:
-            _write_if_there(folder / "memory.swappiness", 0)
+            _write_if_there(f"{folder}/memory.swappiness", 0)
 
     def _protect_above(self, group: str) -> None:
         """Let every group above one keep as much as those in it are to keep together (version 2)."""
@@ -427,8 +430,8 @@ def _mounts(text: str) -> tuple[dict[str, Path], Path | None]:
     return one, two
 
 
-def _write_if_there(file: Path, value: object) -> None:
-    if file.exists():
+def _write_if_there(file: Path | str, value: object) -> None:
+    if os.access(file, os.F_OK):
         _write(file, value)
 
 

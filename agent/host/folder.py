@@ -306,7 +306,7 @@ def volume_directory(folder: Path, name: str) -> Path:
 @lru_cache(maxsize=1024)
 def container_folder(agent_folder: Path, task: str, container: str) -> Path:
     """Return where a container's files are. Raises ``NameInvalid`` for a name that would lead elsewhere."""
-    return agent_folder / "tasks" / check_name(task, "task") / check_name(container, "container")
+    return agent_folder.joinpath("tasks", check_name(task, "task"), check_name(container, "container"))
 
 
 def log_files(agent_folder: Path, task: str, container: str) -> list[Path]:

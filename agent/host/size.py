@@ -129,6 +129,7 @@ def _number(text: str) -> int:
 def read_or_empty(path: str | Path) -> str:
     """A process chooses its own name, so /proc need not be UTF-8."""
     try:
-        return os.fsdecode(Path(path).read_bytes())
+        with open(path, "rb", buffering=0) as file:  # noqa: PTH123
+            return os.fsdecode(file.read())
     except OSError:
         return ""

@@ -389,11 +389,10 @@ def killed_for_memory(spec: dict[str, Any]) -> bool:
     if not events:
         return False
     try:
-        with open(events, encoding="ascii") as file:
-            counts = dict(line.split() for line in file if len(line.split()) == 2)
+        lines = read_bytes(events).splitlines()
     except OSError:
         return False
-    return int(counts.get("oom_kill", 0)) > 0
+    return any(line.startswith(b"oom_kill ") and int(line.split()[1]) for line in lines)
 
 
 def remove_groups(spec: dict[str, Any]) -> None:

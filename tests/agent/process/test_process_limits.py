@@ -116,6 +116,8 @@ async def test_limits_are_set_and_groups_go_when_the_container_does(
     task = groups._roots["cpu"] / groups.base / "t1"
     read = {name: (task / name).read_text().strip() for name in ("cpu.shares", "cpu.cfs_quota_us")}
     assert read == {"cpu.shares": "512", "cpu.cfs_quota_us": "50000"}
+    assert (task / "cpu.cfs_period_us").read_text() == f"{cgroups.PERIOD_US}\n"
+    assert not any("period" in str(call) for call in write.call_args_list), "that write is slow, and needless"
     assert (task / "main" / "cpu.shares").read_text() == "256\n"
     memory = groups._roots["memory"] / groups.base / "t1"
     assert (memory / "main" / "memory.memsw.limit_in_bytes").read_text() == f"{64 << 20}\n", "no swap"
