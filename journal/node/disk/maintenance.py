@@ -150,16 +150,16 @@ class Maintenance:
             self._compactor.propose(now, compact, asked=asked, is_full=is_full)
 
     def delete_compacted(self, now: float) -> None:
-        """Delete a bounded amount of compacted history and of log entries that are no longer needed."""
+        """Delete a bounded amount of compacted history and of log entries that are no longer needed, and
+        advance the index of live keys."""
         is_quiet = self._writer.logged_bytes - self._logged_at_tick <= QUIET_BYTES or self._disk_space.is_low
         self._logged_at_tick = self._writer.logged_bytes
         if self._writer.is_holding_back:
             return
+        self._index(now)
         if self._writer.space_writes and self._writer.batches == self._deleted_at_batch:
             return  # the previous deletions have not been submitted to the disk yet
-        self._deleted_at_batch = self._writer.batches
-        self._index(now)
-        began = self._clock.now()
+        self._deleted_at_batch, began = self._writer.batches, self._clock.now()
         for _ in range(COMPACT_STEPS_PER_TURN):
             removed = self._space.compact_step(COMPACT_RECORDS_PER_STEP, settles=is_quiet)
             self._writer.space(removed, now)
