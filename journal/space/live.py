@@ -176,7 +176,7 @@ class LiveKeys:
             if span.keys is None:
                 if span.is_worn:
                     self._worn[span] = None
-            elif growth < 0 or len(span.keys) > 2 * spans.SPAN_KEYS:
+            elif not spans.SPAN_KEYS // 2 < len(span.keys) <= 2 * spans.SPAN_KEYS:
                 self._reshape(index, spans.divided(span, may_list=self._listed_bytes < LISTED_BYTES_MAX))
 
     # -- surveys --------------------------------------------------------------------

@@ -62,7 +62,7 @@ class Span:
     deleted_at: int = 0
     """If listed: no tombstone in it is newer than this revision."""
     graves: list[Grave] = field(default_factory=list)
-    """If listed: where its deleted keys were. Keys that are created elsewhere need not stay listed."""
+    """If listed: where its deleted keys were, sorted. Keys created elsewhere need not stay listed."""
 
     @property
     def is_worn(self) -> bool:
@@ -76,7 +76,7 @@ class Span:
     def update(self, rows: Iterable[Row]) -> int:
         """Note the current records of some of its keys; return the change of ``size``. For a listed span,
         noting a record twice is harmless."""
-        keys, growth = self.keys, 0
+        keys, graves, growth = self.keys, self.graves, 0
         if keys is None:
             self.dead += sum([not record[VERSION] for _key, record in rows])
             return 0
@@ -91,9 +91,12 @@ class Span:
             if is_listed:
                 del keys[index]
                 growth -= len(key) + KEY_OVERHEAD_BYTES
-            self.graves.append((key, key))
-            self.deleted_at = max(self.deleted_at, record[MODIFIED])
-        self.graves = _reduced(self.graves)
+            if record[MODIFIED] > self.deleted_at:
+                self.deleted_at = record[MODIFIED]
+            index = bisect_left(graves, (key, key))
+            if not index or graves[index - 1][1] < key:
+                graves.insert(index, (key, key))
+        self.graves = _reduced(graves)
         return growth
 
 
@@ -151,7 +154,7 @@ def joined(spans: Sequence[Span]) -> list[Span]:
             span.end,
             keys=last.keys + span.keys,
             deleted_at=max(last.deleted_at, span.deleted_at),
-            graves=_reduced(last.graves + span.graves),
+            graves=_reduced(sorted({*last.graves, *span.graves})),
         )
     return result
 
@@ -167,7 +170,6 @@ def _reduced(graves: list[Grave]) -> list[Grave]:
     """If there are too many ``graves``, return a few that cover them all, with the widest gaps between."""
     if len(graves) <= 4 * GRAVES_MAX:
         return graves
-    graves = sorted(graves)
     gaps: list[tuple[int, bytes, bytes]] = []
     reached = graves[0][1]
     for first, last in graves:
