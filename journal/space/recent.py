@@ -96,7 +96,13 @@ class RecentKeys:
     def keys_after(self, at: int, start: bytes, end: bytes, keys_max: int) -> list[bytes]:
         """Return keys of the range, unsorted. Up to the ``keys_max``-th lowest of them, they include all that
         changed after revision ``at``. The index must cover ``at``."""
-        return [key for run in self._runs_after(at) for key in between(run.keys, start, end, keys_max)]
+        keys: list[bytes] = []
+        for run in reversed(self._runs_after(at)):  # the largest first, which narrow the range most
+            more = between(run.keys, start, end, keys_max)
+            keys += more
+            if len(more) == keys_max:
+                end = more[-1]
+        return keys
 
     def changed_after(
         self, at: int, start: bytes, end: bytes, modified: Callable[[bytes], int]

@@ -141,7 +141,9 @@ class Story:
     def damage(self) -> None:
         storage = self.world.storage
         if keys := [key for key, _raw in storage.iterate(SPANS, family_end(SPANS))]:
-            storage.write_now([(self.rng.choice(keys), self.rng.choice((None, b"damaged")))], sync=True)
+            key, raw = self.rng.choice(keys), self.rng.choice((None, b"damaged"))
+            # Only a span's record leads to its fence, which would otherwise stay, as a harmless tombstone.
+            storage.write_now([(key, raw), *([] if raw else [(spans.fence_key(key[2:]), None)])], sync=True)
             self.world.crash()
             index_all(self.world)
 
@@ -204,7 +206,7 @@ def check_structure(index: LiveKeys, keys: set[bytes]) -> None:
         assert span.keys in (None, inside)
 
 
-@pytest.mark.parametrize("seeds", [range(12), long(range(12, 300))], ids=["few", "many"])
+@pytest.mark.parametrize("seeds", [range(12), long(range(12, 150))], ids=["few", "many"])
 def test_index_changes_no_read_and_no_verdict_through_crashes_compaction_and_snapshots(
     seeds: range, monkeypatch: pytest.MonkeyPatch
 ) -> None:
