@@ -146,6 +146,9 @@ class Submitter:
         """The sequence number below which every offer has its verdict, or was dropped without being sent."""
         return self._window[0].sequence if self._window else self._next
 
+    # Ctrl-C must arrive in the wait, which abandons the offers. Before it, their verdicts would wake a task
+    # that has gone on to wait for something else.
+    @trio.lowlevel.enable_ki_protection
     async def offer(self, offer: Offer, timeout_s: float | None) -> Verdict | JournalError:
         """Submit one offer; return its verdict, or the reason why it has none. Raises as ``enqueue``."""
         task, is_alone = trio.lowlevel.current_task(), not self._window
@@ -162,6 +165,7 @@ class Submitter:
         await trio.lowlevel.wait_task_rescheduled(partial(self._abort_wait, waiter))
         return pending.result  # type: ignore[no-any-return]
 
+    @trio.lowlevel.enable_ki_protection
     async def offer_many(self, offers: Sequence[Offer], timeout_s: float | None) -> list[Verdict]:
         """Submit independent offers and return their verdicts. Raises ``OffersUnresolved``."""
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -390,7 +394,6 @@ class Submitter:
             self._is_flush_due = True
             self._sender.unpark()
 
-    @trio.lowlevel.enable_ki_protection  # it may run in the application's task
     def flush(self) -> None:
         """Start as many messages as the queue and the limits allow. A message is filled when it is first
         sent, so messages leave in queue order, and offers pile up while the leader is unknown."""

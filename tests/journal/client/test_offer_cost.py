@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import threading
 from collections import Counter
 from contextlib import contextmanager, suppress
@@ -165,6 +166,32 @@ async def test_sole_callers_offer_is_not_sent_if_its_scope_has_ended(autojump_cl
             await journal.put(b"late", b"")
         await trio.sleep(5)
         assert cluster.message_sizes() == [1]
+
+
+@pytest.mark.parametrize("is_many", [False, True])
+def test_ctrl_c_while_an_offer_is_queued_abandons_it(monkeypatch, is_many):
+    """Otherwise it would be committed after all, and its verdict would wake the caller from another wait."""
+
+    def interrupted(self):
+        monkeypatch.undo()
+        signal.raise_signal(signal.SIGINT)
+        self._flush_soon()
+
+    async def main():
+        async with client(cluster) as journal:
+            await journal.offer_many([offer])
+            await trio.testing.wait_all_tasks_blocked()
+            monkeypatch.setattr(Submitter, "_flush_soon", interrupted)
+            with pytest.raises(KeyboardInterrupt):
+                await (journal.offer_many([offer]) if is_many else journal.offer(offer))
+            assert await journal.offer_many([offer]) == [2]
+
+    cluster, offer = TasklessCluster(), Offer((Put(b"a", b""),))
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)  # or trio installs none
+    try:
+        trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    finally:
+        signal.signal(signal.SIGINT, handler)
 
 
 @in_ways("aio")
