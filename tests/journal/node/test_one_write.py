@@ -7,11 +7,13 @@ from collections import Counter
 import pytest
 import trio
 
+from journal.commits import Interest
 from journal.intake.pace import NOTICE_DELAY_S
 from journal.node.fold.folding import Folding
+from journal.node.inbox import DEFERRED_REPLIES_MAX
 from journal.node.loop import DEFERRED_BYTES_MAX, DEFERRED_SLOTS_MAX
 from journal.offers import pack_batch, pack_offer
-from journal.paxos.messages import Heartbeat
+from journal.paxos.messages import Accepted, Envelope, Heartbeat
 from tests.journal.node import cluster as harness
 from tests.journal.node.cluster import LATENCY_S, barrier, put, running, submit
 from tests.sim.determinism import sleep
@@ -91,7 +93,7 @@ async def test_late_vote_does_not_wake_the_leader_but_is_counted(monkeypatch, au
         monkeypatch.setattr(slow._transport, "send", late.extend)
         await submit(leader, put("key"))
         await sleep(LATENCY_S)
-        vote = next(envelope for envelope in late if type(envelope.message).__name__ == "Accepted")
+        vote = next(envelope for envelope in late if type(envelope.message) is Accepted)
         with monkeypatch.context() as patch:
             patch.setattr(leader.parts.driver, "wake", lambda: pytest.fail("the leader was woken"))
             leader._inbox.deliver(vote)
@@ -130,10 +132,64 @@ async def test_local_read_at_a_follower_sees_every_write_that_it_knows_to_be_cho
         assert (follower.space.applied, trio.current_time()) == (chosen, began)
 
 
-async def test_follower_with_an_open_tail_folds_every_slot_at_once(autojump_clock):
+@pytest.mark.parametrize("reader", ["tail", "watch"])
+async def test_follower_with_a_reader_of_its_commits_folds_every_slot_at_once(reader, autojump_clock):
     async with running(3) as cluster:
         leader, follower = await leader_and_follower(cluster)
-        follower.tails.open += 1
+        if reader == "tail":
+            follower.tails.open += 1
+        else:
+            follower.tails.watch(Interest(), lambda: None, follower.space.revision)
         for _ in range(20):
             await submit(leader, put("key"))
             assert follower.space.applied == follower.parts.core.chosen
+
+
+async def test_stopping_follower_folds_what_it_has_deferred(autojump_clock):
+    async with running(3) as cluster:
+        leader, follower = await leader_and_follower(cluster)
+        await write_until_deferred(leader, follower)
+        follower.stop()
+        await sleep(LATENCY_S / 2)
+        assert follower.space.applied == follower.parts.core.chosen
+
+
+async def test_deferred_fold_ends_with_the_next_tick(autojump_clock):
+    async with running(3, tick_interval_s=0.2) as cluster:
+        leader, follower = await leader_and_follower(cluster)
+        await write_until_deferred(leader, follower)
+        chosen = follower.parts.core.chosen
+        follower._on_timer()
+        await sleep(LATENCY_S / 2)
+        assert follower.space.applied >= chosen
+
+
+async def test_fold_that_takes_several_iterations_is_not_deferred_again(autojump_clock):
+    async with running(3, tick_interval_s=0.2) as cluster:
+        leader, follower = await leader_and_follower(cluster)
+        while len(follower.parts.folding) < 3:
+            await write_until_deferred(leader, follower)
+        follower.parts.folding.work_max, chosen = 1, follower.parts.core.chosen
+        await barrier(follower, linearizable=False)
+        await sleep(LATENCY_S / 2)
+        assert follower.space.applied >= chosen
+
+
+async def test_forwarded_call_that_commits_nothing_costs_no_notice(sent, autojump_clock):
+    async with running(3) as cluster:
+        _leader, follower = await leader_and_follower(cluster)
+        await trio.sleep(1)
+        sent.clear()
+        follower.lease_left(1, lambda _error: None)
+        await cluster.until(lambda: sent["Forwarded"])
+        assert not sent["notice"]
+
+
+async def test_leader_keeps_a_bounded_number_of_late_votes(autojump_clock):
+    async with running(3) as cluster:
+        leader, follower = await leader_and_follower(cluster)
+        await submit(leader, put("key"))
+        vote = Accepted(leader.ballot, (leader.space.applied,))
+        for _ in range(DEFERRED_REPLIES_MAX + 1):
+            leader._inbox.deliver(Envelope(follower.config.node, leader.config.node, vote))
+        assert len(leader._inbox._deferred_replies) == DEFERRED_REPLIES_MAX

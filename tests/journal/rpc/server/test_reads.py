@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from functools import partial
 from itertools import pairwise
 from typing import Any
@@ -25,6 +26,7 @@ from journal.errors import (
     Unavailable,
 )
 from journal.limits import Limits
+from journal.node import Node
 from journal.offers import EXPIRED, Adjust, Delete, LeaseGrant, Offer, Put
 from journal.pages import Page
 from journal.rpc import bridge, methods
@@ -36,6 +38,7 @@ from journal.rpc.server.service import _TURNS_BETWEEN_PARTS, Service
 from journal.types import NodeId, Revision, Slot
 from journal.versions import Record
 from tests.journal.rpc.harness import Served, batch, builtin_in_ci, guest, served, served_fake
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("both_transports")
 
@@ -57,6 +60,27 @@ async def test_get_returns_records_in_request_order_and_all_at_one_revision() ->
         assert before.records[0] is not None and before.records[0].value == b"1"
         assert before.records[1] is None
         assert (await here.connection.get([], at=None, consistency=LOCAL)).revision == 3
+
+
+@guest
+async def test_reads_that_wait_for_no_other_node_see_a_deferred_fold(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def defer(value: bytes) -> None:
+        here.node.submit(batch(Offer((Put(b"a", value),))), lambda _verdicts: None)
+        await eventually(lambda: here.node.is_fold_deferred)
+
+    async with served() as here:
+        await here.put(b"a")
+        with monkeypatch.context() as patch:  # it defers like a follower, and no tick ends that
+            forever = property(lambda _node: math.inf, lambda _node, _time: None)
+            patch.setattr(Node, "_defers_fold_until", forever, raising=False)
+            patch.setattr(Node, "_may_defer_fold", lambda node: not node.parts.reads.waiting)
+            for consistency in (LOCAL, at_least(1)):
+                await defer(b"get")
+                (record,) = (await here.connection.get([b"a"], at=None, consistency=consistency)).records
+                assert record is not None and record.value == b"get"
+                await defer(b"scan")
+                page = await here.connection.scan(b"a", b"b", at=None, consistency=consistency, limit_keys=1)
+                assert [record.value for _key, record in page.items] == [b"scan"]
 
 
 @guest
