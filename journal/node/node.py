@@ -100,7 +100,7 @@ class Node(NodeLoop):
         self._has_stopped = trio.Event()
         arrivals = Arrivals(config.limits, self._admit)
         super().__init__(parts, transport, arrivals, self._serve_call, self._has_stopped.set, links)
-        self._report = Report(parts, links, certificate)
+        self._report = Report(parts, links, certificate, lambda: self.is_fold_deferred)
         self._history: tuple[Witness | None, str] = None, ""
         """Cache for ``history``, which every response to an offer carries."""
 

@@ -20,18 +20,22 @@ class Report:
         parts: Parts,
         links: Callable[[], Mapping[NodeId, LinkStatus]],
         certificate: Callable[[], Lifetime | None],
+        is_fold_deferred: Callable[[], bool],
     ) -> None:
         """``links`` returns the state of the peer streams, ``certificate`` the certificate's validity."""
         self._parts = parts
         self._config = parts.env.config
         self._links = links
         self._certificate = certificate
+        self._is_fold_deferred = is_fold_deferred
         self._started = parts.env.clock.now()
 
     @property
     def lag(self) -> int:
-        """Number of slots known to be chosen that this node has not folded."""
-        return max(0, self._parts.core.known_chosen - self._parts.space.applied)
+        """Number of slots known to be chosen that this node has not folded, unless it only puts that off."""
+        core = self._parts.core
+        reached = core.chosen if self._is_fold_deferred() else self._parts.space.applied
+        return max(0, core.known_chosen - reached)
 
     def alarms(self, *, stopping: bool) -> tuple[Alarm, ...]:
         """Return this node's alarms, most severe first."""

@@ -9,6 +9,7 @@ import trio
 
 from journal.commits import Interest
 from journal.intake.pace import NOTICE_DELAY_S
+from journal.limits import Limits
 from journal.node.fold.folding import Folding
 from journal.node.inbox import DEFERRED_REPLIES_MAX
 from journal.node.loop import DEFERRED_BYTES_MAX, DEFERRED_SLOTS_MAX
@@ -143,6 +144,15 @@ async def test_follower_with_a_reader_of_its_commits_folds_every_slot_at_once(re
         for _ in range(20):
             await submit(leader, put("key"))
             assert follower.space.applied == follower.parts.core.chosen
+
+
+async def test_deferred_slots_are_no_lag(autojump_clock):
+    """Lag raises an alarm, and keeps a node that rejoins from asking to vote."""
+    async with running(3, Limits(window_slots_max=4), tick_interval_s=0.2) as cluster:
+        leader, follower = await leader_and_follower(cluster)
+        while len(follower.parts.folding) <= 4:
+            await write_until_deferred(leader, follower)
+        assert (follower.status().lag, follower.alarms()) == (0, ())
 
 
 async def test_stopping_follower_folds_what_it_has_deferred(autojump_clock):
