@@ -277,7 +277,7 @@ class _Stream:
 
     async def _send_events(self, watch_id: int, share: Share, reading: asyncio.Future[_Events]) -> None:
         """Send the events that ``reading`` yields; cancel the watch if they are compacted or too large."""
-        watcher, budget = self._watchers[watch_id], self._edge.send_budget
+        watcher, budget = self._watchers[watch_id], self._edge.send_budgets[share]
         connection = self._conversation.caller.address
         is_mid_revision = False
         try:

@@ -159,7 +159,11 @@ class Edge:
         """Resolved when the node has stopped and all streams must end."""
         self.counters: Counters = node.counters
         self.shares = ReaderShares(self.loop)
-        self.send_budget = SendBudget(self.loop, limits.direct_stream_bytes_max // BUDGET_DIVISOR)
+        self.send_budgets = {
+            share: SendBudget(self.loop, limits.direct_stream_bytes_max // BUDGET_DIVISOR)
+            for share in (self.shares.current, self.shares.catch_up)
+        }
+        """Separate, so that readers that keep up do not wait for lagging ones whose clients have stalled."""
         self.streams = 0
         self.unsent_offers = 0
         self.unsent_bytes: Callable[[], int] = lambda: 0

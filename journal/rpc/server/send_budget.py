@@ -19,7 +19,7 @@ SMALL_BYTES: Final = 32 * 1024
 """Messages up to this size need no share."""
 STALLED_S: Final = 1.0
 BUDGET_DIVISOR: Final = 4
-"""The budget is this fraction of ``direct_stream_bytes_max``."""
+"""Each budget is this fraction of ``direct_stream_bytes_max``."""
 
 
 class SendBudget:

@@ -103,7 +103,7 @@ class Tails:
         try:
             await self._run(request, wanted, writer)
         finally:
-            self._edge.send_budget.release(writer, writer.caller.address)
+            self._release_budget(writer)
             self._heartbeats.older_tail_closed(older)
             hub.closed(is_quiet=request.quiet)
 
@@ -115,6 +115,8 @@ class Tails:
         if request.snapshot == pb.SNAPSHOT_MODE_FIRST:
             await edge.barrier(request.consistency, request.at_least)
             after = await self._snapshot(wanted, progress_s, writer)
+        elif node.is_fold_deferred:  # otherwise a revision that this node has learned would be in the future
+            _folded: Revision = await edge.answer(lambda reply: node.read_barrier(reply, linearizable=False))
         waiter = _TailWaiter(edge.loop, after)
         watch = node.tails.watch(wanted, waiter.wake, after)
         self._progress.join(waiter, is_quiet=request.quiet)
@@ -158,7 +160,8 @@ class Tails:
         """Send a tail's next run of commits. If it is large and must wait, only wait."""
         edge, first = self._edge, watch.first
         assert first is not None
-        share, budget = edge.shares.for_reader(edge.node.tails, first), edge.send_budget
+        share = edge.shares.for_reader(edge.node.tails, first)
+        budget = edge.send_budgets[share]
         if share.has_time:
             read_to, pieces, size = share.charge(partial(self._read, content, watch, share))
         else:
@@ -176,7 +179,7 @@ class Tails:
             message = self._message(waiter.sent, last, body)
             self._progress.note_sent(waiter, last)
             await writer.write(message)
-        budget.release(writer, writer.caller.address)
+        self._release_budget(writer)
         if not pieces and waiter.sent < read_to and waiter.has_waited:
             message = self._message(waiter.sent, read_to)
             self._progress.note_sent(waiter, read_to)
@@ -184,6 +187,10 @@ class Tails:
         elif not pieces:  # nothing matched, and this may repeat for long: yield to other tasks
             waiter.is_due = waiter.is_due or waiter.sent < read_to
             await asyncio.sleep(0)
+
+    def _release_budget(self, writer: Writer) -> None:
+        for budget in self._edge.send_budgets.values():  # it may have fallen behind while it waited
+            budget.release(writer, writer.caller.address)
 
     def _read(self, content: _Content, watch: Watch, share: Share) -> Run[list[Piece]]:
         """Return a tail's next run of commits, encoded as messages; none if its filter hides them all."""
@@ -228,12 +235,13 @@ class Tails:
         def empty() -> bytes:  # a progress message would claim that the client is up to date
             return message_of(pb.SnapshotPage())
 
-        ranges, budget, connection = wanted.ranges(), self._edge.send_budget, writer.caller.address
+        ranges, share = wanted.ranges(), self._edge.shares.catch_up
+        budget, connection = self._edge.send_budgets[share], writer.caller.address
         for number, (start, end) in enumerate(ranges):
             position: bytes | None = start
             while position is not None:
                 scan = partial(self._scan, position, end, revision)
-                reading = self._edge.shares.catch_up.submit(revision, scan)
+                reading = share.submit(revision, scan)
                 await self._await_share(reading, empty, progress_s, writer)
                 page, following = reading.result()
                 if not budget.admit(writer, size := page.ByteSize()):

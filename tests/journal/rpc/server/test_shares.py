@@ -79,12 +79,13 @@ async def test_slightly_lagging_reader_overtakes_far_lagging_ones(shares, clock)
 
 @on_virtual_time
 async def test_reader_between_nearer_and_further_ones_is_not_starved(shares, clock):
-    others = asyncio.gather(*[many_readers(shares.catch_up, clock, position) for position in (-1, 1)])
+    others = [read(shares.catch_up, clock, position, steps=100) for position in (-1, 1) * 25]
+    reading = asyncio.gather(*others)
     await asyncio.sleep(0)
     await read(shares.catch_up, clock, steps=1)
-    served_at = clock.now
-    await others
-    assert served_at < clock.now * 0.9
+    # Each of the others goes first once at most, in one slice of four, and slices get half of the time.
+    assert clock.now <= len(others) * STEP_S * 4 * 2
+    await reading
 
 
 @on_virtual_time

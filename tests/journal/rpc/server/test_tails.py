@@ -223,6 +223,22 @@ async def test_busy_tail_sets_no_timer_for_each_commit_and_still_times_out_on_ti
     assert loop.call_at.call_count == 3
 
 
+@builtin_in_ci
+@guest
+async def test_tail_begins_only_after_a_deferred_fold(monkeypatch) -> None:
+    async def follow():
+        async with here.connection.tail(Revision(1), []) as tail:
+            assert (await anext(tail)).current == 1
+
+    async with served() as here, trio.open_nursery() as nursery:
+        always = property(lambda _node: True, lambda _node, _value: None)
+        monkeypatch.setattr(type(here.node), "is_fold_deferred", always, raising=False)
+        monkeypatch.setattr(here.node, "read_barrier", barrier := Mock())
+        nursery.start_soon(follow)
+        await eventually(lambda: barrier.called)
+        barrier.call_args.args[0](await here.put(b"k"))
+
+
 @guest
 async def test_tail_from_a_future_or_compacted_revision_fails() -> None:
     async with served() as here:
@@ -563,6 +579,16 @@ async def test_tails_that_start_at_different_revisions_share_their_encoded_runs(
             async with here.connection.tail(after, []) as tail:
                 assert len(await read_to(tail, 60, after=after)) == 60 - after
     assert sum(len(call.args[0].commits) for call in encode.call_args_list) < 60 + 5 * 10
+
+
+@builtin_in_ci
+@guest
+async def test_tail_that_keeps_up_does_not_wait_for_the_send_budget_of_lagging_ones(monkeypatch) -> None:
+    monkeypatch.setattr(send_budget, "STALLED_S", 600)
+    async with served() as here, here.connection.tail(ZERO, []) as tail:
+        edge = here.server.edge
+        assert edge.send_budgets[edge.shares.catch_up].admit("stalled", edge.limits.direct_stream_bytes_max)
+        assert len(await read_to(tail, await here.put(b"k", bytes(100_000)))) == 1
 
 
 @builtin_in_ci
