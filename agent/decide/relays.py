@@ -40,6 +40,12 @@ class _Relay:
     busy_until: float
     """When it opened, plus the time that its ended tasks ran."""
 
+    def end_turn(self, ran_s: float, now: float) -> None:
+        self.left.popleft()
+        self.busy_until += ran_s
+        if not self.left:
+            self.closes_at = min(self.closes_at, now + min(LINGER_S, now - self.busy_until))
+
 
 class Relays:
     def __init__(self) -> None:
@@ -96,12 +102,11 @@ class Relays:
                 continue
             has_succeeded = _verdict(local[current], containers) if current in local else None
             if has_succeeded:
-                relay.left.popleft()
-                relay.busy_until += _ran_s(local[current], containers)
+                relay.end_turn(_ran_s(local[current], containers), now)
             goes_on = relay.left and now < relay.closes_at and has_succeeded is not False
             if not relay.left:
                 moved.append(current)
-                self._finish(relay, current, now)
+                self._finish(relay, current)
             elif not (goes_on and _is_wanted(desired, first) and _is_wanted(desired, relay.left[0])):
                 moved += self._close(relay, self._open)
             elif has_succeeded:
@@ -115,10 +120,9 @@ class Relays:
     def close_all(self) -> list[str]:
         return self._close_each(self._open) + self._close_each(self._finished)
 
-    def _finish(self, relay: _Relay, last: str, now: float) -> None:
+    def _finish(self, relay: _Relay, last: str) -> None:
         self._open.remove(relay)
         self._finished.append(relay)
-        relay.closes_at = min(relay.closes_at, now + min(LINGER_S, now - relay.busy_until))
         self.in_turn.discard(last)
         self.resting.add(last)
 
