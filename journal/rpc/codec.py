@@ -24,7 +24,7 @@ def pack_typed_batch(batch: pb.Batch, revision: int) -> bytes:
     Raises ``OfferInvalid`` for a mutation, number or member without a kind. Everything else is
     validated later, on the packed form.
     """
-    raw_offers = []
+    raw_offers: list[Any] = []
     for offer in batch.offers[:]:  # a slice is quicker than protobuf's iterator, which ends with an exception
         mutations: list[Any] = []
         for mutation in offer.mutations[:]:
