@@ -7,7 +7,9 @@ reader needs them.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
+from functools import lru_cache
 from hashlib import sha256
 from struct import Struct
 from typing import Any, Final, Protocol
@@ -35,6 +37,9 @@ from journal.types import Revision, Slot
 CHAIN_START: Final = bytes(32)
 SLOTS_IN_MEMORY: Final = 65_536
 """Minimum number of recent slots, folded since startup, whose revisions are indexed in memory."""
+OLDER_SLOTS_CACHED: Final = 32_768
+"""Number of other slots whose last revisions are cached. A search for a revision visits log2(slots) of them,
+and reading one old version takes several searches."""
 
 HASH_STEP_BYTES: Final = 1024 * 1024
 
@@ -97,6 +102,7 @@ class Slots:
         self._trimming_to = Revision(0)
         """The log up to this revision is being trimmed incrementally."""
         self._recent_slots = SlotIndex(Slot(1), Revision(0))
+        self._cached_after = lru_cache(OLDER_SLOTS_CACHED)(self._after)
         self._space = space
         self._trim_before: tuple[Revision, Slot] | None = None
 
@@ -107,6 +113,7 @@ class Slots:
         begin = number_key(OUTCOME, trimmed_slot(reader) + 1)  # avoids scanning LevelDB's deletion markers
         self.base = self._space.revision
         self._recent_slots = SlotIndex(self.first, self.base)
+        self._cached_after.cache_clear()
         for key, raw in reader.iterate(begin, family_end(OUTCOME)):
             if number_of(key) < self.first:
                 self.first, self.base = number_of(key), outcome_head(verify_checksum(key, raw)).before
@@ -170,14 +177,9 @@ class Slots:
         recent = self._recent_slots
         if revision > recent.base:
             return recent.place_of(revision)
-        low, high = int(self.first), recent.first - 1
-        while low < high:
-            middle = (low + high) // 2
-            if self._after(middle) >= revision:
-                high = middle
-            else:
-                low = middle + 1
-        return Slot(low), self._after(low)
+        last = recent.first - 1
+        slot = bisect_left(range(last), revision, self.first, last, key=self._cached_after)
+        return Slot(slot), self._cached_after(slot)
 
     def _after(self, slot: int) -> Revision:
         record = self.outcome(Slot(slot))

@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -231,3 +232,16 @@ def test_reads_detect_corrupt_key_version_and_outcome_records() -> None:
                     Space.load(world.storage).scan(b"", b"", None, 10, 1000)
         world.storage.write_now([(key, raw)], sync=True)
         assert read(Space.load(world.storage))
+
+
+def test_slots_from_before_a_restart_are_read_once_for_all_searches_by_revision() -> None:
+    world = World()
+    slots: list[Slot] = []
+    for number in range(200):
+        folded = world.fold(entry(batch(*[Offer((Put(b"a", b""),))] * (number % 3))) if number % 3 else NOOP)
+        slots += [folded.slot] * (number % 3)
+    world.flush()
+    space = Space.load(world.storage)
+    with patch.object(space.slots, "outcome", wraps=space.slots.outcome) as outcome:
+        assert [space.slots.of_revision(Revision(index + 1)) for index in range(len(slots))] == slots
+    assert outcome.call_count <= 200
