@@ -69,7 +69,7 @@ def parser() -> argparse.ArgumentParser:
     found.add_argument(
         "--deletions",
         type=int,
-        help=f"size of the past in the case aged (default: {DELETIONS:,}; with --full, {DELETIONS_FULL:,})",
+        help=f"size of the past in aged and aged-etcd (default: {DELETIONS:,}; with --full, {DELETIONS_FULL:,})",
     )
     found.add_argument("--curves", action="store_true", help="draw throughput against latency as well")
     found.add_argument("--json", action="store_true", help="print the JSON instead of the table")
@@ -224,6 +224,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 2
     if problem := h2load.missing(tls=options.tls != "off"):
         console.print(f"bench: not installed: {problem}")
+        return 2
+    if options.dir is not None and not options.dir.is_dir():
+        console.print(f"bench: --dir: {options.dir} is not a directory")
         return 2
     if options.no_etcd or etcd.missing():
         console.print(f"etcd is not measured: {etcd.missing() or '--no-etcd'}. Ours alone has no ratios.")

@@ -120,7 +120,7 @@ from synod.cli.providers import providers_option
     "etcd_response_bytes_max",
     type=InBytes(1),
     default=64,
-    help="Largest response of the etcd API. Raise it for a program that lists more without a limit.",
+    help="Largest response of the etcd API, up to 2047. Raise it for programs that list without a limit.",
 )
 @option("--create", is_flag=True, help="Create the data directory of a new cluster's node. First start only.")
 @option(

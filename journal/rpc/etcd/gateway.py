@@ -76,6 +76,7 @@ _HTTP_STATUSES: Final = {
     Status.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
 }
 _THREAD: Final = trio.CapacityLimiter(1)
+_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
 _SPACES: Final = re.compile(r"\s*")
 
 
@@ -275,10 +276,30 @@ def _check_enums(fields: dict[str, Any], message: Any) -> None:
 
 async def _json(message: Message, size: int, form: str) -> bytes:
     def convert() -> bytes:
-        fields = json_format.MessageToDict(message, preserving_proto_field_name=True)
-        return (form % json.dumps(fields, separators=(",", ":"))).encode()
+        before, _marker, after = form.partition("%s")
+        body = bytearray(before.encode())
+        _append_json(body, json_format.MessageToDict(message, preserving_proto_field_name=True))
+        body += after.encode()
+        return bytes(body)
 
     return await _converted(size, convert)
+
+
+def _append_json(body: bytearray, value: Any) -> None:
+    """Append ``value`` as JSON, one innermost object at a time. The encoder holds the interpreter's lock
+    throughout a call, so a single call for a large response would stop the node even from another thread."""
+    if isinstance(value, list) and value:
+        for index, item in enumerate(value):
+            body += b"," if index else b"["
+            _append_json(body, item)
+        body += b"]"
+    elif isinstance(value, dict) and not {list, dict}.isdisjoint(map(type, value.values())):
+        for index, (name, item) in enumerate(value.items()):
+            body += f'{"," if index else "{"}"{name}":'.encode()
+            _append_json(body, item)
+        body += b"}"
+    else:
+        body += _ENCODER.encode(value).encode()
 
 
 async def _converted(size: int, convert: Callable[[], T]) -> T:

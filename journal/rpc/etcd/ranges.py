@@ -52,7 +52,8 @@ class Budget:
     def check(self, size: int) -> None:
         if self.used + size > self._bytes_max:
             raise over_limit(
-                f"the response is over {self._bytes_max} bytes: read in pages, with a limit, "
+                f"the response is over {self._bytes_max / 2**20:g} MiB: read in pages, with a limit, "
+                "and continue after the last key while `more` is set; "
                 "or start the nodes with a higher --etcd-response-mib"
             )
 

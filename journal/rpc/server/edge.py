@@ -129,7 +129,7 @@ class EdgeLimits:
             if getattr(self, field.name) <= 0:
                 raise ValueError(f"{field.name} must be positive, not {getattr(self, field.name)}")
         if self.etcd_response_bytes_max >= 2**31:
-            raise ValueError("an etcd response must be under 2 GiB, the limit of a protobuf message")
+            raise ValueError("--etcd-response-mib must be under 2 GiB, the limit of a protobuf message")
 
 
 _CONSISTENCIES = {

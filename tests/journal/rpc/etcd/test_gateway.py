@@ -10,6 +10,7 @@ from random import Random
 
 import httpx
 import pytest
+from google.protobuf import json_format
 
 from journal.rpc.call import CallFailed
 from journal.rpc.etcd import gateway
@@ -190,3 +191,17 @@ def test_misspelled_enum_value_is_refused(result):
             gateway.parse(body, pb.TxnRequest)
     else:
         assert gateway.parse(body, pb.TxnRequest)[0].success[0].request_txn.compare[0].result == 1
+
+
+async def test_large_response_is_encoded_as_json_one_key_at_a_time(monkeypatch):
+    listed = pb.RangeResponse(
+        header={"revision": 7}, kvs=[{"key": b"%d" % n, "value": bytes(99)} for n in range(500)]
+    )
+    response = pb.TxnResponse(responses=[{"response_range": listed}, {"response_put": {}}], succeeded=True)
+    pieces, encode = [], gateway._ENCODER.encode
+    monkeypatch.setattr(gateway._ENCODER, "encode", lambda value: pieces.append(encode(value)) or pieces[-1])
+    body = await gateway._json(response, response.ByteSize(), '{"result":%s}\n')
+    assert json.loads(body) == {
+        "result": json_format.MessageToDict(response, preserving_proto_field_name=True)
+    }
+    assert max(map(len, pieces)) < 200
