@@ -30,7 +30,8 @@ FOLD_RECENT_BYTES_MAX = 8 * 1024 * 1024
 """Bytes of the index of recently changed keys. A range condition older than the index needs a scan."""
 
 FOLD_SCAN_RECORDS_MAX = 100_000
-"""Records that the fold may scan to check one range condition or to apply one ``delete_range``."""
+"""Records that the fold may scan to check one range condition or to apply one ``delete_range``. Deleted
+keys count until they are compacted, unless the leader can rewrite the offer to skip them."""
 
 FOLD_VALUE_BYTES_MAX = 1024 * 1024
 """Maximum size of a value produced by an ``adjust`` or ``set`` mutation."""

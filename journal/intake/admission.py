@@ -20,7 +20,7 @@ folded, and then checked again. It is parked at most once, so a hot key cannot s
 never park an offer: matching them against the in-flight keys would cost more than a slot.
 
 An offer that would cost the nodes too much memory or storage is replaced by one that the fold rejects
-(``footprint``).
+(``footprint``). One whose ranges hold many tombstones is replaced by an equivalent one (``rewrites``).
 
 The early check is the "optimistic certification" of Omega and Meld, run in advance on the leader. Only the
 second run, in the fold, is authoritative.
@@ -32,7 +32,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import field, replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from journal.entries import pack_offers
 from journal.errors import JournalError, Overloaded
@@ -40,6 +40,7 @@ from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.entry_check import Decoded
 from journal.intake.fair_queue import FairQueue, backlog_share, is_disk_bound_commit
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
+from journal.intake.rewrites import RawOffer, count_tombstones, rewritten
 from journal.limits import Limits
 from journal.offers import (
     ADJUST,
@@ -60,6 +61,7 @@ from journal.status import CONFLICTS_KEPT, Conflict
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
 
+T = TypeVar("T")
 Reply = Callable[[list[Verdict] | JournalError], None]
 
 RETRY_AFTER_MS = 50
@@ -81,9 +83,10 @@ _NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
 class Submission:
     """One pending client batch and its verdicts so far."""
 
-    __slots__ = ("missing", "raw", "reply", "revoked", "verdicts")
+    __slots__ = ("may_rewrite", "missing", "raw", "reply", "revoked", "verdicts")
 
-    def __init__(self, raw: RawBatch, reply: Reply) -> None:
+    def __init__(self, raw: RawBatch, reply: Reply, *, may_rewrite: bool = True) -> None:
+        self.may_rewrite = may_rewrite
         self.raw = raw
         self.reply = reply
         self.verdicts: list[Verdict | None] = [None] * len(raw.offers)
@@ -106,6 +109,10 @@ class _Part:
     """The unfinished estimate of the first offer's memory and storage use; a later iteration resumes it."""
     replaced_bytes: int | None = None
     """Size of the values that the offers replace, unless counted in ``work``. None until computed."""
+    needs_rewrite: bool = False
+    """True if the part is one offer whose ranges hold many tombstones (``rewrites``)."""
+    rewriting: tuple[Revision, Steps[RawOffer | Rejected]] | None = None
+    """The unfinished rewrite, and the revision that it is valid for."""
 
 
 @dataclass(slots=True)
@@ -181,7 +188,9 @@ class Admission:
     def idle(self) -> bool:
         return self.offers == 0
 
-    def submit(self, raw: RawBatch, reply: Reply, *, is_from_client: bool = False) -> None:
+    def submit(
+        self, raw: RawBatch, reply: Reply, *, is_from_client: bool = False, may_rewrite: bool = True
+    ) -> None:
         """Queue a batch. Either raises ``Overloaded``, or calls ``reply`` exactly once. The leader's own
         batches bypass the fair queue, so that no later grant overtakes the expiry of a lease."""
         limits, size = self._limits, len(raw.data)
@@ -197,7 +206,7 @@ class Admission:
         self.offers += len(raw.offers)
         self.bytes += size
         work = raw.work if raw.work - len(raw.offers) < MEASURED_WORK else UNKNOWN
-        submission = Submission(raw, reply)
+        submission = Submission(raw, reply, may_rewrite=may_rewrite)
         for lease in submission.revoked:
             self.revoking[lease] += 1
         part = _Part(submission, None, work)
@@ -213,10 +222,13 @@ class Admission:
             self.waiting_bytes += len(part.submission.raw.data)
             self._queue.append(part)
 
-    def next_entry(self, time_ms: int) -> Proposal | None:
+    def next_entry(self, time_ms: int, slot: int | None = None) -> Proposal | None:
         """Build the next log entry from the queued offers. Duplicates and certain rejections are answered at
         once instead. The caller proposes the entry and calls ``proposed``. Return None if there is nothing to
-        propose now; more may still be ``waiting`` if the work limit was spent on those answers."""
+        propose now; more may still be ``waiting`` if the work limit was spent on those answers.
+
+        ``slot``: where the entry will be proposed. By default no other entries than these are in flight.
+        """
         limits = self._limits
         blobs: list[bytes] = []
         proposal = Proposal(b"", [])
@@ -239,6 +251,9 @@ class Admission:
                 self._is_held = not seen and is_written(raw.offers[0], self._writers)
                 if seen or self._is_held:
                     break
+            rewrite = None
+            if part.needs_rewrite and (seen or (rewrite := self._rewrite(part, slot)) is None):
+                break
             count = len(raw.offers) if part.indexes is None else len(part.indexes)
             if blobs and (
                 offers + count > limits.entry_offers_max
@@ -252,13 +267,16 @@ class Admission:
             if part.indexes is None:
                 self.waiting_bytes -= len(raw.data)
             passed = self._check(part, proposal.keys)
-            if passed is None or passed:
+            if passed and isinstance(rewrite, Rejected):
+                self._settle_early(part.submission, passed[0], rewrite)
+            elif passed is None or passed:
                 blob, kept = raw.data, raw.offers
-                if is_deferred:  # resolve after the early check, which must not reject any one retry
-                    kept = [resolved(kept[0], self._space)]
-                    blob = pack_raw_offers(raw, kept)
-                elif passed is not None:
-                    kept = [raw.offers[index] for index in passed]
+                if passed is not None or is_deferred:
+                    kept = [raw.offers[index] for index in passed or (0,)]
+                    if isinstance(rewrite, tuple):
+                        kept = [rewrite]
+                    if is_deferred:  # resolve after the early check, which must not reject any one retry
+                        kept = [resolved(kept[0], self._space)]
                     blob = pack_raw_offers(raw, kept)
                 part.indexes = passed
                 blobs.append(blob)
@@ -277,6 +295,19 @@ class Admission:
         proposal.offers = offers
         proposal.work = work
         return proposal
+
+    def _rewrite(self, part: _Part, slot: int | None) -> RawOffer | Rejected | None:
+        """Advance the rewrite of the first queued offer, and return its result, which is valid only at the
+        start of ``slot``. Return None if it is unfinished, or must wait for earlier slots to be folded."""
+        space = self._space
+        self._is_held = bool(self._inflight) if slot is None else slot != space.applied + 1
+        if self._is_held:
+            return None
+        if part.rewriting is None or part.rewriting[0] != space.revision:
+            assert part.indexes is not None
+            offer = part.submission.raw.offers[part.indexes[0]]
+            part.rewriting = space.revision, rewritten(offer, space, self._limits)
+        return _within(part.rewriting[1], self._limits.entry_work_max)
 
     def _park_repeat(self, part: _Part) -> bool:
         """If the first queued batch is a retry of one in flight, set it aside until that one is folded."""
@@ -317,7 +348,7 @@ class Admission:
         for index in indexes:
             offer = submission.raw.offers[index]
             is_resumed = part.measuring is not None
-            steps, part.measuring = part.measuring or measure(offer, self._space, pending, own, limits), None
+            steps, part.measuring = part.measuring or self._measure(submission, offer, pending, own), None
             # A retry of an offer that is already decided. Measuring it again would block the queue.
             is_decided = self._space.seen(submission.raw.client, offer[0]) is not None
             footprint = Footprint() if is_decided else _within(steps, work_max - work)
@@ -326,27 +357,37 @@ class Admission:
                     break
                 part.measuring = steps
                 return False
-            cost = footprint.bytes // BYTES_PER_WORK
-            if is_resumed or footprint.exceeds:
+            cost = footprint.work + footprint.bytes // BYTES_PER_WORK
+            if is_resumed or footprint.exceeds or footprint.needs_rewrite:
                 cost = work_max
             elif is_decided:
                 cost = OFFER
             elif cost <= work_max:
                 cost += self._space.work_of(offer, work_max)
-            if taken and work + cost > work_max:
+            if taken and (work + cost > work_max or footprint.needs_rewrite):
                 break
             if footprint.exceeds:
                 self._refuse(part, index, footprint.exceeds)
             else:
                 part.footprint_bytes += footprint.bytes
+            part.needs_rewrite = footprint.needs_rewrite
             work, taken = work + cost, taken + 1
             if work >= work_max:
                 break
         if taken < len(indexes):
             self._queue.insert(1, _Part(submission, indexes[taken:], part.work, waited=part.waited))
+        if taken < len(indexes) or part.needs_rewrite:
             self._narrow(part, indexes[:taken])
         part.work = min(work, work_max)
         return True
+
+    def _measure(
+        self, submission: Submission, offer: Any, pending: Callable[[bytes], Iterator[Growth]], own: Growth
+    ) -> Steps[Footprint]:
+        footprint = yield from measure(offer, self._space, pending, own, self._limits)
+        if submission.may_rewrite and not footprint.exceeds:
+            footprint.needs_rewrite, footprint.work = yield from count_tombstones(offer, self._space)
+        return footprint
 
     def _pending(self, proposal: Proposal, key: bytes) -> Iterator[Growth]:
         """Yield how much each in-flight entry, and ``proposal``, may enlarge the value of ``key``."""
@@ -388,10 +429,7 @@ class Admission:
         for position, index in enumerate(indexes):
             verdict = early_verdicts.get(position)
             if verdict is not None:
-                if isinstance(verdict, Rejected):
-                    reason = verdict.reason.value.lower()
-                    self.rejected_early[reason] = self.rejected_early.get(reason, 0) + 1
-                self._settle(submission, index, verdict)
+                self._settle_early(submission, index, verdict)
                 continue
             slot = _conflicting_slot(offers[index], writers) if may_wait else None
             if slot is not None:
@@ -423,11 +461,11 @@ class Admission:
     def folded(self, folded: Folded, value: bytes, now: float, sync_s: float) -> None:
         """Reply with the verdicts of ``folded.slot``, and requeue the offers that waited for that slot."""
         slot = folded.slot
+        self._is_held = False
         proposal = self._inflight.pop(slot, None)
         if proposal is not None:
             was_disk_bound = is_disk_bound_commit(now - proposal.proposed_at, sync_s)
             self._backlog.note_commit(len(value), now, was_disk_bound=was_disk_bound)
-            self._is_held = False
             writers = self._writers
             for key in proposal.keys:
                 if writers.get(key) == slot:
@@ -483,6 +521,12 @@ class Admission:
             self._release(submission)
             submission.reply(submission.verdicts)  # type: ignore[arg-type]  # none is None now
 
+    def _settle_early(self, submission: Submission, index: int, verdict: Verdict) -> None:
+        if isinstance(verdict, Rejected):
+            reason = verdict.reason.value.lower()
+            self.rejected_early[reason] = self.rejected_early.get(reason, 0) + 1
+        self._settle(submission, index, verdict)
+
     def _settle_all(self, submission: Submission, verdicts: list[Verdict]) -> None:
         submission.missing = 0
         self._release(submission)
@@ -522,15 +566,15 @@ def _revoked_by(raw: RawBatch) -> Sequence[int]:
     return [mutation[1] for offer in raw.offers for mutation in offer[6] if mutation[0] == LEASE_REVOKE]
 
 
-def _within(steps: Steps[Footprint], work_max: int) -> Footprint | None:
+def _within(steps: Steps[T], work_max: int) -> T | None:
     """Advance ``steps`` for up to ``work_max`` of work. Return their result, or None if unfinished."""
     work = 0
     try:
         while work <= work_max:
             work += next(steps)
     except StopIteration as finished:
-        footprint: Footprint = finished.value
-        return footprint
+        result: T = finished.value
+        return result
     return None
 
 

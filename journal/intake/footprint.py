@@ -64,6 +64,10 @@ class Footprint:
     """Size of the existing values that are overwritten or deleted."""
     exceeds: str = ""
     """The name of the exceeded limit, if any. Counting stops at that point."""
+    needs_rewrite: bool = False
+    """True if the offer's ranges hold many tombstones (``rewrites``)."""
+    work: int = 0
+    """The CPU cost of counting those tombstones."""
 
     @property
     def bytes(self) -> int:

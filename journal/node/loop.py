@@ -357,7 +357,8 @@ class NodeLoop:
                 if wait_s < inf:
                     self._driver.wake_in(wait_s)
                 return
-            proposal = self._admission.next_entry(self._clock.wall_ms())
+            next_slot = core.chosen + core.slots_in_flight + 1
+            proposal = self._admission.next_entry(self._clock.wall_ms(), next_slot)
             if proposal is None:
                 if self._admission.waiting:
                     self.wake()
@@ -365,6 +366,7 @@ class NodeLoop:
             work += proposal.work
             slot = core.propose(proposal.value, now)
             assert slot is not None
+            assert slot == next_slot, (slot, next_slot)
             self._admission.proposed(slot, proposal, now)
             counters = self.counters
             offers = proposal.offers

@@ -41,7 +41,7 @@ from journal.node.membership.incarnations import PeerReply
 from journal.node.parts import build
 from journal.node.report import RESTS, Report, members_of
 from journal.node.requests.commands import CommandReply
-from journal.node.requests.duplicates import compared
+from journal.node.requests.duplicates import ComparingReply
 from journal.node.requests.leader_calls import Call, Kind
 from journal.node.trio_driver import TrioClock as TrioClock
 from journal.offers import RawBatch, Rejected, Verdict
@@ -269,12 +269,11 @@ class Node(NodeLoop):
                 Call(Kind.SUBMIT_COMPARED if compare else Kind.SUBMIT, data, reply, caller), forward
             )
             return
-        self._arrivals.add(data, partial(self._reply_compared, data, reply) if compare else reply, caller)
+        self._arrivals.add(
+            data, ComparingReply(data, reply, self.tails.offers_at) if compare else reply, caller
+        )
         if self._arrivals:
             self.wake()
-
-    def _reply_compared(self, data: bytes, reply: Reply, result: list[Verdict] | JournalError) -> None:
-        reply(result if isinstance(result, JournalError) else compared(data, result, self.tails.offers_at))
 
     def _admit(self, batch: RawBatch, reply: Reply) -> None:
         """Admit a validated batch. Raises as ``submit`` does."""
@@ -308,7 +307,8 @@ class Node(NodeLoop):
         self.read_barrier(folded)
 
     def _enqueue(self, batch: RawBatch, reply: Reply) -> None:
-        self._admission.submit(batch, reply, is_from_client=True)
+        may_rewrite = not isinstance(reply, ComparingReply)
+        self._admission.submit(batch, reply, is_from_client=True, may_rewrite=may_rewrite)
         wait_s = self._wait_s(self._clock.now())
         if wait_s == 0:
             self.wake()

@@ -78,6 +78,11 @@ class Conditions:
         self._recent = recent
         self._changed = changed or ChangedKeys()
 
+    @property
+    def recent_floor(self) -> int:
+        """The oldest ``at`` for which a range is checked without a scan."""
+        return self._recent.floor
+
     def begin_slot(self, changed: ChangedKeys) -> None:
         """Start a new slot, whose changes will be collected in ``changed``."""
         self._changed = changed

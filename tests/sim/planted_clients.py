@@ -6,7 +6,8 @@ import pytest
 
 from journal.client.leases import Lease
 from journal.fleet import WINDOW_S_MAX, Fleet
-from journal.intake import compares
+from journal.intake import compares, rewrites
+from journal.intake.admission import Admission
 from journal.node import Node
 from journal.node.fold import folding
 from journal.node.lease.keeper import LeaseKeeper
@@ -108,3 +109,21 @@ def etcd_count_ignores_later_changes(patch: pytest.MonkeyPatch) -> None:
 @mutant(20, "scenarios=etcd", shape=alone)
 def leader_treats_all_etcd_compares_as_true(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(compares, "_holds", lambda *_arguments: True)
+
+
+REWRITES = ("weights=0,0,0,0,4,0,0,1,0,0,0", "pause_s=0.02", "clients=4", "workers=3", "recent_bytes=0")
+
+
+@mutant(40, *REWRITES)
+def leader_rewrites_an_offer_while_other_slots_are_in_flight(patch: pytest.MonkeyPatch) -> None:
+    original = Admission._rewrite
+    patch.setattr(Admission, "_rewrite", lambda self, part, _: original(self, part, self._space.applied + 1))
+
+
+@mutant(40, *REWRITES)
+def leader_treats_all_old_ranges_as_unchanged(patch: pytest.MonkeyPatch) -> None:
+    def check_ranges(*_arguments):
+        yield 1
+        return True
+
+    patch.setattr(rewrites, "_check_ranges", check_ranges)

@@ -13,6 +13,7 @@ from typing import Any
 
 import trio
 
+import journal.intake.rewrites
 import journal.space.live
 import journal.space.recent
 import journal.space.sessions
@@ -97,6 +98,7 @@ def _format(options: Options) -> Iterator[None]:
         (journal.space.recent, "FOLD_RECENT_BYTES_MAX", options.recent_bytes),
         # Not drawn with the options, which would change the run of every seed.
         (journal.space.spans, "SPAN_KEYS", (1, 2, 4, 16)[options.seed % 4]),
+        (journal.intake.rewrites, "TOMBSTONES_MIN", (256, 1, 256, 3, 256, 1, 256)[options.seed % 7]),
         (journal.space.live, "SURVEY_ROWS_MAX", (3, 20, 100)[options.seed % 3]),
         (journal.space.live, "REPLAY_KEYS_MAX", (0, 10, 50, 200, 8_192)[options.seed % 5]),
     ]

@@ -11,10 +11,31 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from journal.errors import InvalidRequest, JournalError
+from journal.intake.admission import Reply
+from journal.intake.rewrites import is_rewrite_of
 from journal.offers import ADJUST, DELETE, EXPIRED, Verdict, raw_offers
+from journal.util.lazy import dataclass
 
 OffersAt = Callable[[Iterable[int]], Mapping[int, Any]]
 """Returns the raw offers of the given revisions, if the log still has them. Raises ``InvalidRequest``."""
+
+
+@dataclass(frozen=True, slots=True)
+class ComparingReply:
+    """Passes the verdicts of the batch ``data`` on to ``reply``, once they are ``compared``.
+
+    The leader does not rewrite such a batch's offers (``intake.rewrites``): during an upgrade its retry may
+    reach a leader of an earlier release, which would report an applied offer as another one, and not applied.
+    """
+
+    data: bytes
+    reply: Reply
+    offers_at: OffersAt
+
+    def __call__(self, result: list[Verdict] | JournalError) -> None:
+        self.reply(
+            result if isinstance(result, JournalError) else compared(self.data, result, self.offers_at)
+        )
 
 
 def compared(data: bytes, verdicts: list[Verdict], offers_at: OffersAt) -> list[Verdict] | JournalError:
@@ -29,7 +50,7 @@ def compared(data: bytes, verdicts: list[Verdict], offers_at: OffersAt) -> list[
             continue
         if (first := firsts.get(verdict)) is None:
             checked[index] = EXPIRED
-        elif first != offer:
+        elif first != offer and not is_rewrite_of(first, offer):
             others = ". The batch's other offers were decided: Outcome says how" if len(verdicts) > 1 else ""
             return InvalidRequest(
                 f"offers[{index}].sequence",

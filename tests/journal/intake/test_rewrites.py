@@ -1,0 +1,332 @@
+"""Offers whose ranges hold many tombstones cost by the live keys, and have the effect of the original."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Any
+
+import msgpack
+import pytest
+
+from journal.commits import commits
+from journal.entries import pack_compaction, unpack_offers
+from journal.errors import InvalidRequest
+from journal.intake import rewrites
+from journal.intake.admission import Admission
+from journal.intake.entry_check import check_entry
+from journal.intake.gate import unpack_batch
+from journal.limits import Limits
+from journal.node.requests.duplicates import compared
+from journal.offers import (
+    Adjust,
+    Delete,
+    DeleteRange,
+    LeaseGrant,
+    LeaseRevoke,
+    Mutation,
+    Offer,
+    Put,
+    Reason,
+    Rejected,
+    Verdict,
+    prefix_range,
+)
+from journal.space.versions import Versions
+from journal.types import Revision, Slot
+from tests.journal.node.cluster import running, submit
+from tests.journal.space.test_live import index_all
+from tests.journal.space.world import LIMITS, World, batch, entry
+
+QUEUE = prefix_range(b"q/")
+LIVE = [b"q/a", b"q/z"]
+CLEAR = Offer((DeleteRange(*QUEUE),))
+MAP = msgpack.packb({"n": 0})
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 300)
+    monkeypatch.setattr("journal.space.spans.SPAN_KEYS", 4)
+    monkeypatch.setattr(rewrites, "TOMBSTONES_MIN", 10)
+    monkeypatch.setattr(rewrites, "ROWS_TOGETHER", 4)
+    for module in ("space.conditions", "space.reached", "intake.rewrites"):
+        monkeypatch.setattr(f"journal.{module}.FOLD_SCAN_RECORDS_MAX", 500)
+
+
+class Leader:
+    """A leader's admission and key space. Entries stay in flight until ``fold`` is called."""
+
+    def __init__(self, limits: Limits = LIMITS) -> None:
+        self.world = World()
+        self.space = self.world.space
+        self.admission = Admission(self.space, limits, lambda _revision: "")
+        self.in_flight: list[bytes] = []
+        self.commits: list[Any] = []
+
+    def submit(self, *offers: Offer, client: bytes = b"") -> list[Verdict]:
+        """Queue ``offers``; return a list that receives their verdicts."""
+        verdicts: list[Any] = []
+        self.admission.submit(unpack_batch(batch(*offers, client=client), LIMITS), verdicts.extend)  # type: ignore[arg-type]
+        return verdicts
+
+    def turn(self) -> None:
+        slot = Slot(self.space.applied + len(self.in_flight) + 1)
+        if (proposal := self.admission.next_entry(0, slot)) is not None:
+            check_entry(proposal.value)
+            self.in_flight.append(proposal.value)
+            self.admission.proposed(slot, proposal, 0.0)
+
+    def propose(self) -> None:
+        while self.admission.waiting:
+            self.turn()
+
+    def fold(self) -> None:
+        self.propose()
+        while self.in_flight:
+            value = self.in_flight.pop(0)
+            folded = self.world.fold(value)
+            self.commits += commits(folded.slot, value, folded.outcome)
+            self.admission.folded(folded, value, now=0.0, sync_s=0.0)
+            self.propose()
+        assert self.admission.idle and self.admission.waiting_bytes == 0
+
+    def decide(self, *offers: Offer, client: bytes = b"") -> list[Verdict]:
+        verdicts = self.submit(*offers, client=client)
+        self.fold()
+        return verdicts
+
+    def last_logged(self) -> Any:
+        return unpack_offers(self.world.entries[-1])[1][0][3][0]
+
+
+def come_and_go(count: int) -> list[Offer]:
+    keys = [b"q/m%05d" % number for number in range(count)]
+    groups = [keys[first : first + 200] for first in range(0, count, 200)]
+    return [
+        Offer(tuple(Put(key, b"") if is_put else Delete(key) for key in group))
+        for group in groups
+        for is_put in (True, False)
+    ]
+
+
+def aged(tombstones: int = 600, live: Sequence[bytes] = LIVE, limits: Limits = LIMITS) -> Leader:
+    leader = Leader(limits)
+    for offer in (Offer(tuple(Put(key, MAP) for key in live)), *come_and_go(tombstones)):
+        leader.world.offer(offer)
+    index_all(leader.world)
+    return leader
+
+
+def grow_old(leader: Leader, at: int) -> Offer:
+    """Push revision ``at`` out of the index of recent keys; return an offer conditional on the queue then."""
+    while leader.space.conditions.recent_floor <= at:
+        leader.world.offer(Offer((Put(b"other", b""),)))
+    return Offer((Put(b"done", b""),), ranges=(prefix_range(b"p/"), QUEUE), at=at)
+
+
+def changed_keys(leader: Leader) -> list[bytes]:
+    return [change.key for change in leader.commits[-1].changes]
+
+
+@pytest.mark.parametrize("kind", ["condition", "delete"])
+def test_rows_visited_do_not_grow_with_the_tombstones(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def counted(*arguments: Any, **named: Any) -> Any:
+        result = rows(*arguments, **named)
+        visited[-1] += len(result[0])
+        return result
+
+    rows, visited = Versions.rows, []
+    for leader in (aged(200), aged(2_000)):
+        offer = grow_old(leader, leader.space.revision) if kind == "condition" else CLEAR
+        visited.append(0)
+        with monkeypatch.context() as patch:
+            patch.setattr(Versions, "rows", counted)
+            assert leader.decide(offer) == [leader.space.revision]
+        assert changed_keys(leader) == ([b"done"] if kind == "condition" else LIVE)
+    assert visited[0] == visited[1] < 30
+
+
+def test_offer_with_few_tombstones_is_proposed_unchanged_and_without_waiting() -> None:
+    leader = aged(9)
+    leader.in_flight.append(pack_compaction(Revision(0)))
+    leader.submit(CLEAR)
+    leader.propose()
+    assert unpack_offers(leader.in_flight[1])[1] == unpack_offers(entry(batch(CLEAR)))[1]
+
+
+def test_range_delete_of_only_tombstones_is_accepted() -> None:
+    leader = aged(live=[b"other"])
+    assert leader.decide(CLEAR) == [leader.space.revision] and changed_keys(leader) == []
+
+
+@pytest.mark.parametrize("is_recent", [True, False])
+@pytest.mark.parametrize("change", [Put(b"q/z", b""), Put(b"q/y", b""), Delete(b"q/z")], ids=repr)
+def test_old_condition_on_a_changed_range_is_rejected(change: Any, is_recent: bool) -> None:
+    leader = aged(600 if is_recent or isinstance(change, Put) else 200)
+    offer = grow_old(leader, leader.space.revision)
+    [revision] = leader.decide(Offer((change,)))
+    assert isinstance(revision, int)
+    if not is_recent:
+        grow_old(leader, revision)
+    assert leader.decide(offer) == [Rejected(Reason.RANGE, "ranges[1]", change.key, revision)]
+
+
+def test_old_condition_is_left_to_the_fold_if_the_leader_cannot_check_it_within_the_limit() -> None:
+    leader = aged()
+    offer = grow_old(leader, leader.space.revision)
+    leader.decide(Offer((Delete(b"q/z"),)))
+    grow_old(leader, leader.space.revision)
+    [verdict] = leader.decide(offer)
+    assert isinstance(verdict, Rejected) and verdict.field == "FOLD_SCAN_RECORDS_MAX"
+
+
+def test_old_read_still_counts_beside_an_unchanged_range() -> None:
+    leader = aged()
+    [verdict] = leader.decide(grow_old(leader, leader.space.revision)._replace(reads=(b"other",)))
+    assert isinstance(verdict, Rejected) and verdict.reason is Reason.READ
+
+
+def test_retry_of_an_accepted_offer_that_changed_its_own_range_gets_the_first_verdict() -> None:
+    leader = aged()
+    offer = grow_old(leader, leader.space.revision)._replace(mutations=(Put(b"q/b", b""),))
+    first, second = leader.submit(offer, client=b"me"), leader.submit(offer, client=b"me")
+    leader.fold()
+    assert first == second == leader.decide(offer, client=b"me") == [leader.space.revision]
+
+
+@pytest.mark.parametrize("before", ["in flight", "in the queue", "in the batch", "of another leader"])
+def test_range_delete_includes_a_key_that_is_created_just_before_it(before: str) -> None:
+    leader, put = aged(), Offer((Put(b"q/b", b""),))
+    if before == "of another leader":
+        leader.in_flight.append(entry(batch(put)))
+    elif before != "in the batch":
+        leader.submit(put)
+    if before == "in flight":
+        leader.propose()
+    leader.decide(*([put] if before == "in the batch" else []), CLEAR)
+    assert changed_keys(leader) == [b"q/a", b"q/b", b"q/z"]
+
+
+def test_later_writes_do_not_overtake_a_waiting_offer() -> None:
+    leader = aged()
+    leader.submit(Offer((Put(b"q/b", b""),)))
+    cleared, later = leader.submit(CLEAR), leader.submit(Offer((Put(b"q/c", b""),)))
+    leader.fold()
+    assert [*cleared, *later] == [leader.space.revision - 1, leader.space.revision]
+
+
+def test_compaction_in_flight_rejects_an_old_condition_as_it_would_a_retry() -> None:
+    leader = aged()
+    offer = grow_old(leader, leader.space.revision)
+    leader.in_flight.append(pack_compaction(Revision(offer.at + 1)))
+    assert leader.decide(offer) == [Rejected(Reason.COMPACTED, "at", revision=offer.at + 1)]
+
+
+def test_rewrite_takes_bounded_turns_and_starts_again_if_a_key_changes() -> None:
+    live = [b"q/n%03d" % number for number in range(100)]
+    leader = aged(live=live, limits=Limits(entry_work_max=100))
+    leader.submit(CLEAR)
+    while leader.admission._queue[0].rewriting is None:
+        leader.turn()
+    leader.world.offer(Offer((Put(b"q/b", b""),)))
+    leader.fold()
+    assert changed_keys(leader) == [b"q/b", *live]
+
+
+def test_rejection_names_the_mutation_by_the_index_that_the_client_gave_it() -> None:
+    [verdict] = aged(200).decide(Offer((DeleteRange(*QUEUE), Adjust(b"q/a", {"n": 1}))))
+    assert verdict == Rejected(Reason.ABSENT, "mutations[1]", b"q/a")
+
+
+@pytest.mark.parametrize("limits", [Limits(offer_operations_max=1), Limits(offer_bytes_max=50)])
+def test_offer_is_not_rewritten_beyond_the_limits_of_an_offer(limits: Limits) -> None:
+    leader = aged(200, limits=limits)
+    leader.decide(CLEAR)
+    assert leader.last_logged()[5] == () and changed_keys(leader) == LIVE
+
+
+def test_key_that_has_the_name_of_the_mark_rejects_no_offer() -> None:
+    first, second = aged(200), aged(200)
+    first.decide(CLEAR)
+    second.decide(Offer((Put(first.last_logged()[5][-1][0], b""),)))
+    assert second.decide(CLEAR) == [second.space.revision]
+
+
+def test_retry_is_recognized_by_the_mark_and_another_offer_is_not() -> None:
+    leader = aged()
+    offer, reordered, other = (
+        Offer((Adjust(b"q/a", deltas), DeleteRange(*QUEUE)))
+        for deltas in ({"m": 1, "n": 1}, {"n": 1, "m": 1}, {"n": 2})
+    )
+    verdicts = leader.decide(offer, client=b"me")
+    logged = {leader.space.revision: leader.last_logged()}
+    assert compared(batch(reordered, client=b"me"), verdicts, lambda _revisions: logged) == verdicts  # type: ignore[arg-type,return-value]
+    assert isinstance(compared(batch(other, client=b"me"), verdicts, lambda _: logged), InvalidRequest)  # type: ignore[arg-type,return-value]
+
+
+async def test_node_rewrites_an_offer_unless_an_earlier_release_would_compare_its_retry(
+    autojump_clock: object,
+) -> None:
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        for offer in come_and_go(600):
+            await submit(leader, offer)
+        results: list[Any] = []
+        leader.submit(batch(CLEAR, client=b"typed"), results.extend, compare=True)  # type: ignore[arg-type]
+        leader.submit(batch(Offer((Put(b"q/b", b""),))), results.extend)  # type: ignore[arg-type]
+        assert await submit(leader, CLEAR) == [leader.space.revision]
+        assert results[0].field == "FOLD_SCAN_RECORDS_MAX" and leader.space.get(b"q/b") is None
+
+
+KEYS = [b"k%02d" % number for number in range(30)]
+
+
+def some_offer(rng: random.Random, revision: int) -> Offer:
+    def some_range() -> tuple[bytes, bytes]:
+        first = rng.randrange(len(KEYS))
+        end = first + rng.choice((2, 8, 30))
+        return KEYS[first], KEYS[end] if end < len(KEYS) else b""
+
+    def some_mutation() -> Mutation:
+        key, lease = rng.choice(KEYS), rng.randint(1, 2)
+        usual: list[Mutation] = [Put(key, MAP), Put(key, MAP), Delete(key), DeleteRange(*some_range())]
+        return rng.choice(
+            [
+                *usual * 5,
+                Put(key, MAP, lease),
+                LeaseGrant(lease, 1000),
+                LeaseRevoke(lease),
+                Adjust(key, {"n": 1}),
+            ]
+        )
+
+    return Offer(
+        tuple(some_mutation() for _ in range(rng.choice((1, 1, 2, 6)))),
+        reads=(rng.choice(KEYS),) if rng.random() < 0.1 else (),
+        ranges=tuple(some_range() for _ in range(rng.choice((0, 0, 1, 2)))),
+        at=max(0, revision - rng.choice((0, 2, 4, 8))),
+    )
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_commits_and_records_equal_those_of_the_original_offers(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rewrites, "TOMBSTONES_MIN", 1)
+    monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", (0, 200)[seed % 2])
+    rng, twin = random.Random(seed), World()
+    leader = Leader(Limits(entry_work_max=rng.choice((20, 4_096))))
+    for _ in range(200):
+        offer = some_offer(rng, twin.space.revision)
+        [verdict] = leader.decide(offer)
+        folded = twin.fold(value := entry(batch(offer)))
+        [[expected]] = folded.verdicts
+        if isinstance(expected, Rejected) and not expected.where.startswith("mutations"):
+            assert isinstance(verdict, Rejected)  # the early check may name another failed condition
+        else:
+            assert verdict == expected
+        for commit in commits(folded.slot, value, folded.outcome):
+            assert leader.commits[-1].changes == commit.changes
+        assert [leader.space.get(key) for key in KEYS] == [twin.space.get(key) for key in KEYS]
+    assert sum(rewrites._MARK in value for value in leader.world.entries) > 10
