@@ -364,7 +364,7 @@ class Admission:
                 cost = OFFER
             elif cost <= work_max:
                 cost += self._space.work_of(offer, work_max)
-            if taken and (work + cost > work_max or footprint.needs_rewrite):
+            if taken and work + cost > work_max:
                 break
             if footprint.exceeds:
                 self._refuse(part, index, footprint.exceeds)

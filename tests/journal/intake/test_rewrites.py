@@ -208,6 +208,14 @@ def test_range_delete_includes_a_key_that_is_created_just_before_it(before: str)
     assert changed_keys(leader) == [b"q/a", b"q/b", b"q/z"]
 
 
+def test_rewrite_does_not_begin_behind_another_offer_of_the_entry() -> None:
+    leader = aged()
+    leader.submit(Offer((Put(b"q/b", b""),)))
+    leader.submit(CLEAR)
+    leader.turn()
+    assert len(leader.in_flight) == 1 and leader.admission._queue[0].rewriting is None
+
+
 def test_later_writes_do_not_overtake_a_waiting_offer() -> None:
     leader = aged()
     leader.submit(Offer((Put(b"q/b", b""),)))
