@@ -69,7 +69,7 @@ def parser() -> argparse.ArgumentParser:
     found.add_argument(
         "--deletions",
         type=int,
-        help=f"size of the past in aged and aged-etcd (default: {DELETIONS:,}; with --full, {DELETIONS_FULL:,})",
+        help=f"deleted keys in the aged cases (default: {DELETIONS:,}; with --full, {DELETIONS_FULL:,})",
     )
     found.add_argument("--curves", action="store_true", help="draw throughput against latency as well")
     found.add_argument("--json", action="store_true", help="print the JSON instead of the table")
