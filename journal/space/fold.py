@@ -657,8 +657,10 @@ class Space:
         if settles and self.versions.unstored.has_unsettled(self.compacted):
             return [*self.versions.settle_step(self.compacted, max_records), self._state()]
         live = self.versions.live
-        writes = self.index_step() if live.is_worn and self.is_compacting else []
-        return writes if live.is_worn else writes + self.versions.compact_step(self.compacted, max_records)
+        writes = self.index_step() if live.needs_reindex and self.is_compacting else []
+        return (
+            writes if live.needs_reindex else writes + self.versions.compact_step(self.compacted, max_records)
+        )
 
     def shorten_replay(self, max_records: int) -> list[Write]:
         """Return about ``max_records`` of the oldest deferred writes, if a start would replay many slots.

@@ -7,16 +7,16 @@ the index nothing, and reads iterate. A read of the recent past adds the keys th
 
 The index is derived and local to a node. It is in no snapshot, and no result depends on it.
 
-**Fences.** LevelDB's iterator goes on to the next record, however many markers lie between, before it notices
-the end of its range. So a listed span that follows a plain one begins with a *fence*, a tombstone that stays.
-Another follows the last key, because the next family is that of the leases.
+**Sentinels.** LevelDB's iterator goes on to the next record, however many markers lie between, before it
+notices the end of its range. So a listed span that follows an unlisted one begins with a *sentinel*, a
+tombstone that stays. Another follows the last key, because the next family is that of the leases.
 
-**Recovery.** Spans that are cut or joined are stored at once. A span whose keys have changed is stored later,
-so that one write covers many changes. The header names the revision up to which all stored spans are
-*settled*, and a starting node looks up the keys that changed after it, which ``recent`` stores anyway. That
-also covers slots folded by a release without this index. If it is not possible, or the index is missing or
-damaged, all keys become one plain span, which is surveyed in the background. That is the migration: it can be
-interrupted at any point, and until it ends reads are only slower.
+**Recovery.** Spans that are split or joined are stored at once. A span whose keys have changed is stored
+later, so that one write covers many changes. The header names the *checkpoint*, a revision that all stored
+spans reflect, and a starting node looks up the keys that changed after it, which ``recent`` stores anyway.
+That also covers slots folded by a release without this index. If it is not possible, or the index is missing
+or damaged, all keys become one unlisted span, which is reindexed in the background. That is the migration: it
+can be interrupted at any point, and until it ends reads are only slower.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ REPLAY_KEYS_MAX: Final = 8_192
 """The changed keys after which a span is stored, and so the keys that a starting node looks up."""
 REPLAY_KEY_BYTES: Final = 2_048
 """This many bytes of log count as one more changed key, because looking up a key reads its value."""
-SURVEY_ROWS_MAX: Final = 1_024
-SURVEY_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The records (``SURVEY_ROWS_MAX``), and their bytes, that one step of a survey reads."""
-SURVEY_ROWS_PER_DELETION: Final = 4
-"""A slot surveys this many records for each key that it deletes, so that surveys keep up with any load."""
+REINDEX_ROWS_MAX: Final = 1_024
+REINDEX_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The records (``REINDEX_ROWS_MAX``), and their bytes, that one step of reindexing reads."""
+REINDEX_ROWS_PER_DELETION: Final = 4
+"""A slot reindexes this many records for each key that it deletes, to keep up with any load."""
 SORTED_TOGETHER: Final = 16 * ROWS_TOGETHER
 """Changed keys that one step of a fold sorts into created, deleted and overwritten ones."""
 
@@ -70,17 +70,17 @@ class LiveKeys:
         self._spans: list[Span] = []
         self._starts: list[bytes] = []
         self._listed_spans = self._listed_bytes = 0
-        self._worn: OrderedDict[Span, None] = OrderedDict()
-        self._leaving: list[bytes] = []
+        self._to_reindex: OrderedDict[Span, None] = OrderedDict()
+        self._folding: list[bytes] = []
         """The keys that a half-folded slot creates or deletes, sorted. Reads must still see the latter."""
         self._changes = 0
         """The keys changed so far, the unit of ``REPLAY_KEYS_MAX``."""
         self._unsaved: OrderedDict[Span, tuple[int, int]] = OrderedDict()
         """The spans that differ from their records, each with (``_changes``, revision) before it did."""
-        self._settled = 0, 0
+        self._checkpoint = 0, 0
         """(``_changes``, revision) up to which the stored header says that all spans are stored."""
-        self._due: dict[bytes, Span | bytes | None] = {spans.LAST_FENCE: spans.FENCE_PAYLOAD}
-        """What the next batch stores, by storage key: a span, a fence, or None to delete either."""
+        self._due: dict[bytes, Span | bytes | None] = {spans.LAST_SENTINEL: spans.SENTINEL_PAYLOAD}
+        """What the next batch stores, by storage key: a span, a sentinel, or None to delete either."""
         self._replace(0, 0, [Span(b"", b"")])
 
     # -- reads ----------------------------------------------------------------------
@@ -116,7 +116,7 @@ class LiveKeys:
             return None, following
         if has_deletions:
             others = self._recent.keys_after(since, start, following or end, keys_max + 1)
-            others += between(self._leaving, start, following or end, keys_max + 1)
+            others += between(self._folding, start, following or end, keys_max + 1)
             keys = sorted({*keys, *others}) if others else keys
         return (keys[:keys_max], keys[keys_max]) if len(keys) > keys_max else (keys, following)
 
@@ -141,12 +141,12 @@ class LiveKeys:
             ]
             keys += more
             deleted += [key for key in more if not changed[key][VERSION]]
-        rows_left = SURVEY_ROWS_PER_DELETION * len(deleted)
-        while rows_left > 0 and self._worn:
-            rows = self.survey(max(rows_left, 2 * spans.SPAN_KEYS))
+        rows_left = REINDEX_ROWS_PER_DELETION * len(deleted)
+        while rows_left > 0 and self._to_reindex:
+            rows = self.reindex(max(rows_left, 2 * spans.SPAN_KEYS))
             rows_left -= rows
             yield rows
-        self._leaving = keys = sorted(keys if self._listed_spans else deleted)
+        self._folding = keys = sorted(keys if self._listed_spans else deleted)
         for index in range(0, len(keys), ROWS_TOGETHER):
             if index:
                 yield ROWS_TOGETHER
@@ -154,7 +154,7 @@ class LiveKeys:
 
     def folded(self, revision: int, keys: int, entry_bytes: int) -> list[Write]:
         """Return the writes to store with the slot that was just folded, and that changed ``keys`` keys."""
-        self._leaving = []
+        self._folding = []
         if keys:
             self._changes += keys + entry_bytes // REPLAY_KEY_BYTES
         return self.writes(revision)
@@ -174,36 +174,36 @@ class LiveKeys:
             if span not in self._unsaved:
                 self._unsaved[span] = self._changes, before
             if span.keys is None:
-                if span.is_worn:
-                    self._worn[span] = None
+                if span.needs_reindex:
+                    self._to_reindex[span] = None
             elif not spans.SPAN_KEYS // 2 < len(span.keys) <= 2 * spans.SPAN_KEYS:
                 self._reshape(index, spans.divided(span, may_list=self._listed_bytes < LISTED_BYTES_MAX))
 
-    # -- surveys --------------------------------------------------------------------
+    # -- reindexing ----------------------------------------------------------------
 
     @property
-    def is_worn(self) -> bool:
-        """True while a span waits for a survey. Its tombstones must stay until then: they show where it is
-        worn, and LevelDB's markers do not."""
-        return bool(self._worn)
+    def needs_reindex(self) -> bool:
+        """True while a span waits to be reindexed. Its tombstones must stay until then: they show where keys
+        were deleted, and LevelDB's markers do not."""
+        return bool(self._to_reindex)
 
-    def survey(self, rows_max: int = SURVEY_ROWS_MAX) -> int:
-        """Survey the start of a worn span; return the number of records read. Raises ``RecordDamaged``."""
-        span, rows_max = next(iter(self._worn)), min(rows_max, SURVEY_ROWS_MAX)
+    def reindex(self, rows_max: int = REINDEX_ROWS_MAX) -> int:
+        """Reindex the start of a waiting span; return how many records it read. Raises ``RecordDamaged``."""
+        span, rows_max = next(iter(self._to_reindex)), min(rows_max, REINDEX_ROWS_MAX)
         rows: list[Row] = []
         end, size = span.end, 0
         for row in islice(self._read_rows(span.start, span.end, rows_max + 1), rows_max + 1):
-            if len(rows) == rows_max or size > SURVEY_BYTES_MAX:
+            if len(rows) == rows_max or size > REINDEX_BYTES_MAX:
                 end = row[0]
                 break
             rows.append(row)
             size += len(row[1][PAYLOAD])
-        pieces = spans.surveyed(span, rows, end, may_list=self._listed_bytes < LISTED_BYTES_MAX)
+        pieces = spans.reindexed(span, rows, end, may_list=self._listed_bytes < LISTED_BYTES_MAX)
         records = dict(rows)
         for key in (key for piece in pieces for key in piece.keys or ()):
             self._cache(key, records[key])
         if end != span.end:
-            pieces.append(spans.unsurveyed(end, span.end))
+            pieces.append(spans.unindexed(end, span.end))
         self._reshape(bisect_left(self._starts, span.start), pieces)
         return 1 + len(rows)
 
@@ -217,34 +217,34 @@ class LiveKeys:
     def _replace(self, low: int, high: int, new: list[Span]) -> None:
         """Replace a slice of the spans by ``new``, which cover the same keys and may include old ones."""
         old = self._spans[low:high]
-        old_fences = self._fences(low, low + len(old) + 1)
+        old_sentinels = self._sentinels(low, low + len(old) + 1)
         self._spans[low:high], self._starts[low:high] = new, [span.start for span in new]
-        fences = self._fences(low, low + len(new) + 1)
-        self._due.update(dict.fromkeys(sorted(old_fences - fences)))
-        self._due.update(dict.fromkeys(sorted(fences - old_fences), spans.FENCE_PAYLOAD))
+        sentinels = self._sentinels(low, low + len(new) + 1)
+        self._due.update(dict.fromkeys(sorted(old_sentinels - sentinels)))
+        self._due.update(dict.fromkeys(sorted(sentinels - old_sentinels), spans.SENTINEL_PAYLOAD))
         kept = set(old).intersection(new)
         for span in old:
             if span not in kept:
                 self._count(span, -1)
-                self._worn.pop(span, None)
+                self._to_reindex.pop(span, None)
                 self._unsaved.pop(span, None)
                 self._due[spans.span_key(span.start)] = None
         for span in new:
             if span not in kept:
                 self._count(span, 1)
                 self._due[spans.span_key(span.start)] = span
-                if span.is_worn:
-                    self._worn[span] = None
+                if span.needs_reindex:
+                    self._to_reindex[span] = None
 
     def _count(self, span: Span, sign: int) -> None:
         if span.keys is not None:
             self._listed_spans += sign
             self._listed_bytes += sign * span.size
 
-    def _fences(self, low: int, high: int) -> set[bytes]:
-        """Return the storage keys of the fences of a slice of the spans."""
+    def _sentinels(self, low: int, high: int) -> set[bytes]:
+        """Return the storage keys of the sentinels of a slice of the spans."""
         return {
-            spans.fence_key(self._starts[index])
+            spans.sentinel_key(self._starts[index])
             for index in range(max(1, low), min(high, len(self._spans)))
             if self._spans[index].keys is not None and self._spans[index - 1].keys is None
         }
@@ -253,17 +253,19 @@ class LiveKeys:
 
     def writes(self, revision: int) -> list[Write]:
         """Return the writes that are due, to be stored with or after the slot that ended at ``revision``."""
-        if not self._due and not self._is_overdue(*self._settled):
+        if not self._due and not self._is_overdue(*self._checkpoint):
             return []
-        self._settled = self._changes, revision
+        self._checkpoint = self._changes, revision
         while self._unsaved:
             span, since = next(iter(self._unsaved.items()))
             if not self._is_overdue(*since):
-                self._settled = since
+                self._checkpoint = since
                 break
             del self._unsaved[span]
             self._due[spans.span_key(span.start)] = span
-        writes: list[Write] = [(SPANS, Header(self._settled[1], revision, self.needs_merge).with_checksum())]
+        writes: list[Write] = [
+            (SPANS, Header(self._checkpoint[1], revision, self.needs_merge).with_checksum())
+        ]
         for key, content in self._due.items():
             if isinstance(content, Span):
                 writes.append((key, spans.pack_span(content)))
@@ -280,25 +282,25 @@ class LiveKeys:
         """Load the stored spans. Return the revision after which the changed keys must go to ``catch_up``."""
         try:
             header = spans.read_header(reader)
-            if header and state.recent_floor <= header.settled and header.revision <= state.revision:
+            if header and state.recent_floor <= header.checkpoint and header.revision <= state.revision:
                 self._replace(0, 1, spans.read_spans(reader))
-                self._due, self._settled, self.needs_merge = {}, (0, header.settled), header.needs_merge
-                return header.settled
+                self._due, self._checkpoint, self.needs_merge = {}, (0, header.checkpoint), header.needs_merge
+                return header.checkpoint
         except RecordDamaged:
-            pass  # the survey replaces it
+            pass  # it is built again
         self.discard([key for key, _raw in reader.iterate(spans.span_key(b""), family_end(SPANS))])
         self.needs_merge = state.compacted > 0
         return state.revision
 
     def catch_up(self, records: dict[bytes, Stored]) -> None:
         """Note the current records of the keys that changed after the revision that ``restore`` returned."""
-        self._update(sorted(records), records, self._settled[1])
+        self._update(sorted(records), records, self._checkpoint[1])
         self._changes += len(records)
 
     def discard(self, stored_keys: list[bytes]) -> None:
-        """Start again from one worn span. Also delete the records ``stored_keys``, with their fences."""
+        """Reindex all keys. Also delete the spans' records ``stored_keys``, with their sentinels."""
         for key in stored_keys:
             if key != SPANS:
-                self._due[key] = self._due[spans.fence_key(key[2:])] = None
-        self._due[spans.LAST_FENCE] = spans.FENCE_PAYLOAD
-        self._replace(0, len(self._spans), [spans.unsurveyed(b"", b"")])
+                self._due[key] = self._due[spans.sentinel_key(key[2:])] = None
+        self._due[spans.LAST_SENTINEL] = spans.SENTINEL_PAYLOAD
+        self._replace(0, len(self._spans), [spans.unindexed(b"", b"")])

@@ -1,7 +1,7 @@
 """Spans of the key space, the units of the index of live keys (``live``): their rules and records. PURE.
 
-A span is *plain* or *listed*. A plain one is read with a storage iterator, and only counts its deletions.
-With too many it is *worn*, and is surveyed: read once, and cut into pieces. A piece with many deleted keys
+A span is *listed* or *unlisted*. An unlisted one is read with a storage iterator, and only counts its
+deletions. After too many it is *reindexed*: read once, and split into pieces. A piece with many deleted keys
 becomes listed: it holds its live keys, so that reading it needs no iterator.
 """
 
@@ -26,23 +26,23 @@ from journal.storage.records import CURRENT, SPANS, verify_checksum, with_checks
 from journal.util.lazy import dataclass
 
 SPAN_KEYS: Final = 256
-"""The size of a new span, in records if it is plain and in live keys if it is listed."""
-WORN_RATIO, LISTED_RATIO = 3, 4
-"""A plain span is surveyed, and a piece of it listed, if it has fewer live keys than this per deleted one.
-They differ, so that a span that stays plain is not surveyed again at the next deletion."""
-GRAVES_MAX: Final = 8
+"""The size of a new span, in records if it is unlisted and in live keys if it is listed."""
+REINDEX_RATIO, LISTED_RATIO = 3, 4
+"""A span is reindexed, and a piece of it listed, if it has fewer live keys than this per deleted one.
+They differ, so that a span that stays unlisted is not reindexed again at the next deletion."""
+DEAD_RANGES_MAX: Final = 8
 """The ranges to which a listed span's record of deleted keys is reduced, once it has four times as many."""
 KEY_OVERHEAD_BYTES: Final = 48
 """The memory that a listed key takes in addition to its length."""
 
 FORMAT: Final = 1
-FENCE_BYTES: Final = KEY_BYTES_MAX + 1
-FENCE_PAYLOAD: Final = HEAD.pack(0, 0, 0, 0, 1)
+SENTINEL_BYTES: Final = KEY_BYTES_MAX + 1
+SENTINEL_PAYLOAD: Final = HEAD.pack(0, 0, 0, 0, 1)
 """A tombstone of revision 0, which every release takes for an absent key."""
-LAST_FENCE: Final = CURRENT + b"\xff" * FENCE_BYTES
-"""The storage key of the fence after all keys."""
+LAST_SENTINEL: Final = CURRENT + b"\xff" * SENTINEL_BYTES
+"""The storage key of the sentinel after all keys."""
 
-Grave = tuple[bytes, bytes]
+DeadRange = tuple[bytes, bytes]
 """The first and the last key of a range in which keys were deleted."""
 Row = tuple[bytes, Stored]
 
@@ -54,19 +54,19 @@ class Span:
     start: bytes
     end: bytes
     live: int = 0
-    """If plain: its live keys when it was last surveyed. Creations are not counted, so they cost nothing."""
+    """If unlisted: its live keys when it was last reindexed. Counting creations would slow them down."""
     dead: int = 0
-    """If plain: its deletions."""
+    """If unlisted: its deletions."""
     keys: list[bytes] | None = None
     """If listed: its live keys, sorted."""
     deleted_at: int = 0
     """If listed: no tombstone in it is newer than this revision."""
-    graves: list[Grave] = field(default_factory=list)
+    dead_ranges: list[DeadRange] = field(default_factory=list)
     """If listed: where its deleted keys were, sorted. Keys created elsewhere need not stay listed."""
 
     @property
-    def is_worn(self) -> bool:
-        return WORN_RATIO * self.dead > self.live
+    def needs_reindex(self) -> bool:
+        return REINDEX_RATIO * self.dead > self.live
 
     @property
     def size(self) -> int:
@@ -76,7 +76,7 @@ class Span:
     def update(self, rows: Iterable[Row]) -> int:
         """Note the current records of some of its keys; return the change of ``size``. For a listed span,
         noting a record twice is harmless."""
-        keys, graves, growth = self.keys, self.graves, 0
+        keys, dead_ranges, growth = self.keys, self.dead_ranges, 0
         if keys is None:
             self.dead += sum([not record[VERSION] for _key, record in rows])
             return 0
@@ -93,22 +93,22 @@ class Span:
                 growth -= len(key) + KEY_OVERHEAD_BYTES
             if record[MODIFIED] > self.deleted_at:
                 self.deleted_at = record[MODIFIED]
-            index = bisect_left(graves, (key, key))
-            if not index or graves[index - 1][1] < key:
-                graves.insert(index, (key, key))
-        self.graves = _reduced(graves)
+            index = bisect_left(dead_ranges, (key, key))
+            if not index or dead_ranges[index - 1][1] < key:
+                dead_ranges.insert(index, (key, key))
+        self.dead_ranges = _reduced(dead_ranges)
         return growth
 
 
-def unsurveyed(start: bytes, end: bytes) -> Span:
-    """Return a plain span of unknown contents, which counts as worn."""
+def unindexed(start: bytes, end: bytes) -> Span:
+    """Return an unlisted span of unknown contents, which needs reindexing."""
     return Span(start, end, live=0, dead=1)
 
 
-def surveyed(span: Span, rows: Sequence[Row], end: bytes, *, may_list: bool) -> list[Span]:
-    """Return the pieces of a plain span up to ``end``, given all its records up to there (``rows``)."""
+def reindexed(span: Span, rows: Sequence[Row], end: bytes, *, may_list: bool) -> list[Span]:
+    """Return the pieces of an unlisted span up to ``end``, given all its records up to there (``rows``)."""
     cuts = _cuts([key for key, _record in rows], span.start, end)
-    # The count also has what a survey cannot see: keys that were deleted repeatedly, or are compacted.
+    # The count also has what ``rows`` cannot show: keys that were deleted repeatedly, or are compacted.
     counted = span.dead if len(cuts) == 1 and end == span.end else 0
     pieces = []
     for low, high, part in cuts:
@@ -121,21 +121,25 @@ def surveyed(span: Span, rows: Sequence[Row], end: bytes, *, may_list: bool) -> 
             pieces.append(Span(low, high, len(keys)))  # further deletions cause another attempt
         else:
             deleted_at = max([record[MODIFIED] for _key, record in tombstones], default=0)
-            graves = _reduced([(key, key) for key, _record in tombstones])
-            pieces.append(Span(low, high, keys=keys, deleted_at=deleted_at, graves=graves))
+            dead_ranges = _reduced([(key, key) for key, _record in tombstones])
+            pieces.append(Span(low, high, keys=keys, deleted_at=deleted_at, dead_ranges=dead_ranges))
     return pieces
 
 
 def divided(span: Span, *, may_list: bool) -> list[Span]:
-    """Return the pieces of a listed span if it has grown too large. Those without deletions become plain."""
+    """Split a listed span if it has grown too large. The pieces without deletions become unlisted."""
     keys = span.keys
     if keys is None or len(keys) <= 2 * SPAN_KEYS:
         return [span]
     pieces = []
     for low, high, part in _cuts(keys, span.start, span.end):
-        graves = [(first, last) for first, last in span.graves if last >= low and (not high or first < high)]
-        if graves and may_list:
-            pieces.append(Span(low, high, keys=keys[part], deleted_at=span.deleted_at, graves=graves))
+        dead_ranges = [
+            (first, last) for first, last in span.dead_ranges if last >= low and (not high or first < high)
+        ]
+        if dead_ranges and may_list:
+            pieces.append(
+                Span(low, high, keys=keys[part], deleted_at=span.deleted_at, dead_ranges=dead_ranges)
+            )
         else:
             pieces.append(Span(low, high, len(keys[part])))
     return pieces
@@ -154,7 +158,7 @@ def joined(spans: Sequence[Span]) -> list[Span]:
             span.end,
             keys=last.keys + span.keys,
             deleted_at=max(last.deleted_at, span.deleted_at),
-            graves=_reduced(sorted({*last.graves, *span.graves})),
+            dead_ranges=_reduced(sorted({*last.dead_ranges, *span.dead_ranges})),
         )
     return result
 
@@ -166,19 +170,19 @@ def _cuts(keys: list[bytes], start: bytes, end: bytes) -> list[tuple[bytes, byte
     return [(low, high, slice(first, last)) for (low, first), (high, last) in pairwise(bounds)]
 
 
-def _reduced(graves: list[Grave]) -> list[Grave]:
-    """If there are too many ``graves``, return a few that cover them all, with the widest gaps between."""
-    if len(graves) <= 4 * GRAVES_MAX:
-        return graves
+def _reduced(dead_ranges: list[DeadRange]) -> list[DeadRange]:
+    """If there are too many ranges, return a few that cover them all, with the widest gaps between."""
+    if len(dead_ranges) <= 4 * DEAD_RANGES_MAX:
+        return dead_ranges
     gaps: list[tuple[int, bytes, bytes]] = []
-    reached = graves[0][1]
-    for first, last in graves:
+    reached = dead_ranges[0][1]
+    for first, last in dead_ranges:
         if first > reached:
             gaps.append((_position(first) - _position(reached), reached, first))
         if last > reached:
             reached = last
-    inner = sorted(key for gap in nlargest(GRAVES_MAX - 1, gaps) for key in gap[1:])
-    bounds = [graves[0][0], *inner, reached]
+    inner = sorted(key for gap in nlargest(DEAD_RANGES_MAX - 1, gaps) for key in gap[1:])
+    bounds = [dead_ranges[0][0], *inner, reached]
     return list(zip(bounds[::2], bounds[1::2], strict=True))
 
 
@@ -192,7 +196,7 @@ def _position(key: bytes) -> int:
 class Header(NamedTuple):
     """The index's first record, which ties the stored spans to the key space."""
 
-    settled: int
+    checkpoint: int
     """Every stored span reflects all changes up to this revision."""
     revision: int
     """No stored span reflects a change after this revision."""
@@ -220,15 +224,17 @@ def span_key(start: bytes) -> bytes:
 
 
 def pack_span(span: Span) -> bytes:
-    fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.graves
+    fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.dead_ranges
     return with_checksum(span_key(span.start), msgpack.packb(fields))
 
 
 def unpack_span(key: bytes, raw: bytes) -> Span:
     """Decode a span's record. Raises ``RecordDamaged``."""
     try:
-        end, live, dead, keys, deleted_at, graves = msgpack.unpackb(verify_checksum(key, raw))
-        return Span(key[2:], end, live, dead, keys, deleted_at, [(first, last) for first, last in graves])
+        end, live, dead, keys, deleted_at, dead_ranges = msgpack.unpackb(verify_checksum(key, raw))
+        return Span(
+            key[2:], end, live, dead, keys, deleted_at, [(first, last) for first, last in dead_ranges]
+        )
     except (ValueError, TypeError) as error:
         raise RecordDamaged(key, f"it does not decode: {error}") from error
 
@@ -252,7 +258,7 @@ class StoredIndex:
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
-        self._settled = 0
+        self._checkpoint = 0
         self._span: Span | None = None
 
     def errors(self, key: bytes, record: Stored) -> Iterator[RecordDamaged]:
@@ -263,16 +269,16 @@ class StoredIndex:
         if span.keys is None:
             return
         created, modified, version = record[:3]
-        if version and created <= self._settled and not between(span.keys, key, key + b"\0"):
+        if version and created <= self._checkpoint and not between(span.keys, key, key + b"\0"):
             yield RecordDamaged(span_key(span.start), f"it does not list the live key {key!r}")
-        elif not version and span.deleted_at < modified <= self._settled:
+        elif not version and span.deleted_at < modified <= self._checkpoint:
             yield RecordDamaged(span_key(span.start), f"it lacks the deletion of {key!r} at {modified}")
 
     def _span_of(self, key: bytes) -> Span:
         """Return the span of ``key``. A missing or damaged one hides nothing, since a start discards it."""
         with suppress(RecordDamaged):
             if header := read_header(self._reader):
-                self._settled = header.settled
+                self._checkpoint = header.checkpoint
                 for stored_key, raw in self._reader.iterate(
                     span_key(b""), span_key(key + b"\0"), reverse=True
                 ):
@@ -281,10 +287,10 @@ class StoredIndex:
         return Span(key, b"")
 
 
-def fence_key(start: bytes) -> bytes:
-    """Return the storage key of the fence at the start of a span. It is too long to be that of any key."""
-    return CURRENT + start.ljust(FENCE_BYTES, b"\0")
+def sentinel_key(start: bytes) -> bytes:
+    """Return the storage key of the sentinel at the start of a span. It is too long to be that of any key."""
+    return CURRENT + start.ljust(SENTINEL_BYTES, b"\0")
 
 
-def is_fence(stored_key: bytes) -> bool:
-    return len(stored_key) == len(LAST_FENCE)
+def is_sentinel(stored_key: bytes) -> bool:
+    return len(stored_key) == len(LAST_SENTINEL)

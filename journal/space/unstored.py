@@ -32,7 +32,7 @@ from journal.commits import commits, outcome_head
 from journal.errors import ProtocolViolation, RecordDamaged
 from journal.space.older import unpack_page
 from journal.space.record import ABSENT, CREATED, MODIFIED, PAYLOAD, VERSION, Stored, parse, succeed
-from journal.space.spans import is_fence
+from journal.space.spans import is_sentinel
 from journal.storage import Reader
 from journal.storage.log import read_value
 from journal.storage.records import (
@@ -238,7 +238,7 @@ def present(view: Reader, start: bytes = CURRENT) -> Iterator[tuple[bytes, bytes
         if key in left:
             left.discard(key)
             yield stored_key, with_checksum(stored_key, unstored[key][PAYLOAD])
-        elif not is_fence(stored_key):
+        elif not is_sentinel(stored_key):
             yield stored_key, raw
     for key in left:
         raise RecordDamaged(CURRENT + key, "it is missing, though a later version of the key is in the log")

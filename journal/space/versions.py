@@ -53,7 +53,7 @@ from journal.space.record import (
     unpack_trail,
     value_of,
 )
-from journal.space.spans import LAST_FENCE
+from journal.space.spans import LAST_SENTINEL
 from journal.space.unstored import DeferredWrites, UnsettledSlot
 from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
@@ -243,7 +243,7 @@ class Versions:
     def stored(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the range's raw (storage key, checksummed record) pairs. ``outdated_keys`` lists the keys for
         which they may be outdated."""
-        return self._reader.iterate(CURRENT + start, CURRENT + end if end else LAST_FENCE)
+        return self._reader.iterate(CURRENT + start, CURRENT + end if end else LAST_SENTINEL)
 
     def outdated_keys(self, start: bytes, end: bytes, stored: Iterable[bytes]) -> set[bytes]:
         """Return the keys of the range whose record in storage may be outdated or missing. ``stored`` lists
@@ -261,13 +261,13 @@ class Versions:
 
     @property
     def is_indexing(self) -> bool:
-        return self.live.is_worn or self._cold is not None
+        return self.live.needs_reindex or self._cold is not None
 
     def index_step(self) -> None:
-        """Survey part of a worn span. If there is none, read some listed keys into the cache: a lookup in
+        """Reindex part of a span. If none needs it, read some listed keys into the cache: a lookup in
         storage costs ten times as much as one in the cache, or as an iterator's step."""
-        if self.live.is_worn:
-            self.live.survey()
+        if self.live.needs_reindex:
+            self.live.reindex()
             self.trim()
         elif self._cold is not None:
             sizes = [len(self.current(key)[PAYLOAD]) for key in islice(self._cold, WARM_STEP_KEYS)]

@@ -99,7 +99,7 @@ def _format(options: Options) -> Iterator[None]:
         # Not drawn with the options, which would change the run of every seed.
         (journal.space.spans, "SPAN_KEYS", (1, 2, 4, 16)[options.seed % 4]),
         (journal.intake.rewrites, "TOMBSTONES_MIN", (256, 1, 256, 3, 256, 1, 256)[options.seed % 7]),
-        (journal.space.live, "SURVEY_ROWS_MAX", (3, 20, 100)[options.seed % 3]),
+        (journal.space.live, "REINDEX_ROWS_MAX", (3, 20, 100)[options.seed % 3]),
         (journal.space.live, "REPLAY_KEYS_MAX", (0, 10, 50, 200, 8_192)[options.seed % 5]),
     ]
     was = [(module, name, getattr(module, name)) for module, name, _value in constants]

@@ -22,7 +22,7 @@ from journal.paxos.changes import AddLearner
 from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.repair.scrub import Scrub
 from journal.space import Space
-from journal.space.spans import is_fence, read_spans
+from journal.space.spans import is_sentinel, read_spans
 from journal.storage import Write
 from journal.storage.memory import MemoryStorage
 from journal.storage.records import (
@@ -63,7 +63,7 @@ def damage(storage: MemoryStorage, key: bytes, byte: int = -1) -> bytes:
 
 
 def keys_of(storage: MemoryStorage, family: bytes) -> list[bytes]:
-    return [key for key, _value in storage.iterate(family, family_end(family)) if not is_fence(key)]
+    return [key for key, _value in storage.iterate(family, family_end(family)) if not is_sentinel(key)]
 
 
 async def fill(cluster: Cluster, count: int = 12) -> Node:

@@ -29,7 +29,7 @@ from journal.paxos.messages import (
     SnapshotMessage,
     Trimmed,
 )
-from journal.space.spans import LAST_FENCE
+from journal.space.spans import LAST_SENTINEL
 from journal.storage import Write
 from journal.storage.log import LogStore, trimmed_slot
 from journal.storage.memory import MemoryStorage
@@ -109,7 +109,7 @@ async def test_index_of_live_keys_is_built_again_after_an_installation(autojump_
         await cluster.start(3)
         await cluster.converge()
         await trio.sleep(1)
-        assert cluster.storages[3].get(LAST_FENCE), "the old index has lost its fences, and must not be kept"
+        assert cluster.storages[3].get(LAST_SENTINEL), "the old index has lost its sentinels, so it must go"
         assert list(cluster.nodes[3].space.versions.live.listed()) == [b"key000", b"key036"]
 
 

@@ -48,7 +48,7 @@ from journal.offers import (
 from journal.snapshots.records import history
 from journal.space import Space
 from journal.space.record import decode
-from journal.space.spans import is_fence
+from journal.space.spans import is_sentinel
 from journal.space.unstored import present
 from journal.storage import Storage, Write
 from journal.storage.records import CURRENT, ENDED, HISTORY, NUMBER, SPANS, STATE
@@ -358,7 +358,7 @@ class Play:
         """Check that after compaction completes, storage holds exactly the readable records."""
         twin, storage = self.twin, self.rough.storage
         expected = {key for key in KEYS if key in twin.keys or twin.modified.get(key, 0) > twin.compacted}
-        assert {key[1:] for key, _value in storage.iterate(b"k", b"l") if not is_fence(key)} == expected
+        assert {key[1:] for key, _value in storage.iterate(b"k", b"l") if not is_sentinel(key)} == expected
         for key, _value in storage.iterate(b"v", b"w"):
             assert int.from_bytes(key[1:9], "big") > twin.compacted
         slots = self.rough.space.slots

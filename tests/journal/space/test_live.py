@@ -74,7 +74,7 @@ class Unindexed(World):
         index.next_part = lambda *_range: (None, None)  # type: ignore[method-assign]
         index.writes = lambda _revision: []  # type: ignore[method-assign,assignment]
         index.fold = lambda *_slot: iter(())  # type: ignore[method-assign,assignment,return-value]
-        index._worn.clear()
+        index._to_reindex.clear()
         return space
 
 
@@ -84,7 +84,7 @@ class Story:
     def __init__(self, seed: int) -> None:
         self.rng = rng = random.Random(seed)
         self.world = World(cache_records_max=rng.choice((4, 1000)), in_steps=rng.random() < 0.5)
-        self.plain = Unindexed()
+        self.unindexed = Unindexed()
         self.history: list[set[bytes]] = [set()]
 
     def some_range(self) -> tuple[bytes, bytes]:
@@ -115,8 +115,8 @@ class Story:
         offers = [self.some_offer() for _ in range(self.rng.choice((1, 1, 3)))]
         value = entry(batch(*offers))
         folded = self.world.fold(value)
-        assert folded.chain == self.plain.fold(value).chain, "the index changes no verdict"
-        self.plain.flush()
+        assert folded.chain == self.unindexed.fold(value).chain, "the index changes no verdict"
+        self.unindexed.flush()
         for offer, verdict in zip(offers, folded.verdicts[0], strict=True):
             if isinstance(verdict, int):
                 self.history.append(_after(self.history[-1], offer.mutations))
@@ -124,7 +124,7 @@ class Story:
     def compaction(self) -> None:
         revision = self.some_revision()
         self.world.compact(revision)
-        self.plain.compact(revision)
+        self.unindexed.compact(revision)
 
     def older_release(self) -> None:
         """Fold a few slots, and compact, without updating the stored index."""
@@ -142,8 +142,10 @@ class Story:
         storage = self.world.storage
         if keys := [key for key, _raw in storage.iterate(SPANS, family_end(SPANS))]:
             key, raw = self.rng.choice(keys), self.rng.choice((None, b"damaged"))
-            # Only a span's record leads to its fence, which would otherwise stay, as a harmless tombstone.
-            storage.write_now([(key, raw), *([] if raw else [(spans.fence_key(key[2:]), None)])], sync=True)
+            # Only a span's record leads to its sentinel, which would otherwise stay, as a harmless tombstone.
+            storage.write_now(
+                [(key, raw), *([] if raw else [(spans.sentinel_key(key[2:]), None)])], sync=True
+            )
             self.world.crash()
             index_all(self.world)
 
@@ -175,14 +177,21 @@ class Story:
         index_all(self.world)
         assert not scrubbed(self.world.storage)
         index = self.world.space.versions.live
-        expected = {SPANS, spans.LAST_FENCE, *map(spans.span_key, index._starts), *index._fences(0, 1000)}
+        expected = {
+            SPANS,
+            spans.LAST_SENTINEL,
+            *map(spans.span_key, index._starts),
+            *index._sentinels(0, 1000),
+        }
         assert set(index_keys(self.world.storage)) == expected, "no record is left behind"
 
     def check_reads(self) -> None:
         space, (start, end), at = self.world.space, self.some_range(), self.some_revision()
         expected = sorted(key for key in self.history[at] if start <= key and (not end or key < end))
         assert scanned(space, start, end, at, self.rng.choice((1, 3, 100))) == expected
-        assert space.scan(start, end, at, 100, 1 << 20) == self.plain.space.scan(start, end, at, 100, 1 << 20)
+        assert space.scan(start, end, at, 100, 1 << 20) == self.unindexed.space.scan(
+            start, end, at, 100, 1 << 20
+        )
 
 
 def _after(keys: set[bytes], mutations: Iterable[Mutation]) -> set[bytes]:
@@ -200,7 +209,7 @@ def check_structure(index: LiveKeys, keys: set[bytes]) -> None:
     assert all(first.start < first.end == second.start for first, second in pairwise(index._spans))
     assert index._starts == [span.start for span in index._spans]
     assert index._listed_bytes == sum(span.size for span in index._spans)
-    assert set(index._worn) == {span for span in index._spans if span.is_worn}
+    assert set(index._to_reindex) == {span for span in index._spans if span.needs_reindex}
     for span in index._spans:
         inside = sorted(key for key in keys if span.start <= key and (not span.end or key < span.end))
         assert span.keys in (None, inside)
@@ -213,9 +222,9 @@ def test_index_changes_no_read_and_no_verdict_through_crashes_compaction_and_sna
     for seed in seeds:
         choice = random.Random(-seed).choice
         monkeypatch.setattr(spans, "SPAN_KEYS", choice((1, 2, 4)))
-        monkeypatch.setattr(spans, "GRAVES_MAX", choice((1, 2)))
+        monkeypatch.setattr(spans, "DEAD_RANGES_MAX", choice((1, 2)))
         monkeypatch.setattr(live, "ROWS_TOGETHER", choice((3, 512)))
-        monkeypatch.setattr(live, "SURVEY_ROWS_MAX", choice((3, 10, 100)))
+        monkeypatch.setattr(live, "REINDEX_ROWS_MAX", choice((3, 10, 100)))
         monkeypatch.setattr(live, "REPLAY_KEYS_MAX", choice((0, 30, 10_000)))
         monkeypatch.setattr(live, "LISTED_BYTES_MAX", choice((500, 1 << 20, 1 << 20)))
         monkeypatch.setattr("journal.space.recent.RUNS_UNMERGED", choice((2, 24)))
@@ -245,7 +254,7 @@ DEAD = {
 @pytest.fixture
 def small_spans(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(spans, "SPAN_KEYS", 16)
-    monkeypatch.setattr(live, "SURVEY_ROWS_MAX", 64)
+    monkeypatch.setattr(live, "REINDEX_ROWS_MAX", 64)
     monkeypatch.setattr(live, "REPLAY_KEYS_MAX", 200)
 
 
@@ -371,7 +380,7 @@ def test_old_range_condition_and_range_delete_skip_compacted_keys(
 
 
 @pytest.mark.usefixtures("small_spans")
-def test_compaction_keeps_the_tombstones_that_a_survey_has_yet_to_see() -> None:
+def test_compaction_keeps_the_tombstones_of_a_span_that_waits_to_be_reindexed() -> None:
     world = with_live_keys()
     commit(world, [Put(key, b"") for key in DEAD["between"]])
     commit(world, [DeleteRange(key + b"-", key + b".") for key in LIVE])
@@ -381,8 +390,8 @@ def test_compaction_keeps_the_tombstones_that_a_survey_has_yet_to_see() -> None:
 
 
 @pytest.mark.usefixtures("small_spans")
-def test_keys_that_are_deleted_again_and_again_wear_their_span() -> None:
-    """LevelDB keeps each version until it compacts them, but a survey sees only the last."""
+def test_keys_that_are_deleted_again_and_again_make_their_span_listed() -> None:
+    """LevelDB keeps each version until it compacts them, but reindexing sees only the last."""
     world = with_live_keys()
     for _ in range(2 * spans.SPAN_KEYS):
         come_and_go(world, [b"p/m0050-"])
@@ -429,9 +438,9 @@ def test_listed_span_remembers_few_ranges_that_cover_all_its_deleted_keys() -> N
     deleted = [b"%c%d" % (rng.choice(b"axz"), rng.randrange(10**6)) for _ in range(500)]
     for key in deleted:
         span.update([(key, ABSENT)])
-    assert len(span.graves) <= 4 * spans.GRAVES_MAX
-    assert all(any(first <= key <= last for first, last in span.graves) for key in deleted)
-    assert not any(first <= b"m" <= last for first, last in span.graves)
+    assert len(span.dead_ranges) <= 4 * spans.DEAD_RANGES_MAX
+    assert all(any(first <= key <= last for first, last in span.dead_ranges) for key in deleted)
+    assert not any(first <= b"m" <= last for first, last in span.dead_ranges)
 
 
 @pytest.mark.usefixtures("small_spans")
@@ -454,7 +463,7 @@ def test_busy_queue_stores_its_span_seldom_and_a_start_looks_up_few_keys() -> No
     looked_up, get = [], world.storage.get
     world.storage.get = lambda key: looked_up.append(key[:1]) or get(key)  # type: ignore[method-assign,func-returns-value]
     restart(world)
-    assert looked_up.count(CURRENT) <= live.REPLAY_KEYS_MAX and not world.space.versions.live.is_worn
+    assert looked_up.count(CURRENT) <= live.REPLAY_KEYS_MAX and not world.space.versions.live.needs_reindex
 
 
 @pytest.mark.usefixtures("small_spans")
@@ -467,11 +476,11 @@ def test_frequent_restarts_neither_lose_the_index_nor_lengthen_its_catching_up(
     for first in range(0, 1_000, 50):
         commit(world, [Put(key, b"") for key in DEAD["after"][first : first + 50]])
         assert work_of(world, lambda: restart(world)) <= live.REPLAY_KEYS_MAX + 100
-        assert not world.space.versions.live.is_worn
+        assert not world.space.versions.live.needs_reindex
 
 
 @pytest.mark.usefixtures("small_spans")
-@pytest.mark.parametrize("cause", ["start", "evictions", "large slot", "survey"])
+@pytest.mark.parametrize("cause", ["start", "evictions", "large slot", "reindexing"])
 def test_listed_keys_are_kept_in_the_cache(cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
     world = with_live_keys()
     world.cache_records_max = 1_000 if cause == "evictions" else 10_000
@@ -500,14 +509,14 @@ def test_migration_continues_after_a_kill_at_every_step() -> None:
     come_and_go(old, DEAD["between"])
     assert not index_keys(old.storage) and scan_work(old) > 2_000
     world, steps = World(storage=old.storage), 0
-    while world.space.versions.live.is_worn:
+    while world.space.versions.live.needs_reindex:
         writes: list[Write] = []
-        assert work_of(world, lambda: writes.extend(world.space.index_step())) <= 2 * live.SURVEY_ROWS_MAX  # noqa: B023
+        assert work_of(world, lambda: writes.extend(world.space.index_step())) <= 2 * live.REINDEX_ROWS_MAX  # noqa: B023
         world.storage.write_now(writes, sync=True)
         restart(world)
         assert scanned(world.space, *RANGE) == LIVE
         steps += 1
-        assert steps <= 2_100 // live.SURVEY_ROWS_MAX + 2, "no step is repeated"
+        assert steps <= 2_100 // live.REINDEX_ROWS_MAX + 2, "no step is repeated"
     assert scan_work(world) <= WORK_MAX and not world.space.versions.live.needs_merge
 
 

@@ -12,7 +12,7 @@ from journal.offers import Offer, Verdict, offer_to_raw, pack_batch, pack_offer
 from journal.paxos.effects import Effects
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
-from journal.space.spans import is_fence
+from journal.space.spans import is_sentinel
 from journal.storage import Write
 from journal.storage.log import LogStore
 from journal.storage.memory import MemoryStorage
@@ -34,7 +34,7 @@ def entry(*batches: bytes, time_ms: int = 1_700_000_000_000) -> bytes:
 
 def is_of_index(key: bytes) -> bool:
     """Return whether a storage key belongs to the index of live keys."""
-    return key[:1] == SPANS or is_fence(key)
+    return key[:1] == SPANS or is_sentinel(key)
 
 
 @dataclass
