@@ -31,7 +31,7 @@ from journal.errors import RecordDamaged
 from journal.space import spans
 from journal.space.range_set import between
 from journal.space.recent import RecentKeys
-from journal.space.record import CREATED, PAYLOAD, VERSION, Stored
+from journal.space.record import CREATED, PAYLOAD, Stored
 from journal.space.spans import Header, Row, Span
 from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
@@ -42,6 +42,9 @@ LISTED_BYTES_MAX: Final = 128 * 1024 * 1024
 """The memory for listed keys. Beyond it no further span is listed, unless it has no live key."""
 REPLAY_KEYS_MAX: Final = 8_192
 """The changed keys after which a span is stored, and so the keys that a starting node looks up."""
+REPLAY_LISTED_BYTES: Final = 1_024
+"""A large index waits for one changed key per this many listed bytes, if that is more. Otherwise scattered
+changes would each rewrite a whole span."""
 REPLAY_KEY_BYTES: Final = 2_048
 """This many bytes of log count as one more changed key, because looking up a key reads its value."""
 REINDEX_ROWS_MAX: Final = 1_024
@@ -140,7 +143,7 @@ class LiveKeys:
                 key for key, record in islice(items, SORTED_TOGETHER) if not 0 < record[CREATED] <= before
             ]
             keys += more
-            deleted += [key for key in more if not changed[key][VERSION]]
+            deleted += [key for key in more if spans.follows_deletion(changed[key])]
         rows_left = REINDEX_ROWS_PER_DELETION * len(deleted)
         while rows_left > 0 and self._to_reindex:
             rows = self.reindex(max(rows_left, 2 * spans.SPAN_KEYS))
@@ -276,7 +279,8 @@ class LiveKeys:
 
     def _is_overdue(self, changes: int, revision: int) -> bool:
         """Return whether a restart could not catch up from that point, or only with too many lookups."""
-        return self._changes - changes > REPLAY_KEYS_MAX or revision < self._recent.floor
+        changes_max = max(REPLAY_KEYS_MAX, self._listed_bytes // REPLAY_LISTED_BYTES)
+        return self._changes - changes > changes_max or revision < self._recent.floor
 
     def restore(self, reader: Reader, state: State) -> int:
         """Load the stored spans. Return the revision after which the changed keys must go to ``catch_up``."""

@@ -20,7 +20,7 @@ import msgpack
 from journal.errors import RecordDamaged
 from journal.limits import KEY_BYTES_MAX
 from journal.space.range_set import between
-from journal.space.record import HEAD, MODIFIED, VERSION, Stored
+from journal.space.record import HEAD, MODIFIED, ORDINAL, VERSION, Stored
 from journal.storage import Reader
 from journal.storage.records import CURRENT, SPANS, verify_checksum, with_checksum
 from journal.util.lazy import dataclass
@@ -56,7 +56,7 @@ class Span:
     live: int = 0
     """If unlisted: its live keys when it was last reindexed. Counting creations would slow them down."""
     dead: int = 0
-    """If unlisted: its deletions."""
+    """If unlisted: its deletions and re-creations (``follows_deletion``)."""
     keys: list[bytes] | None = None
     """If listed: its live keys, sorted."""
     deleted_at: int = 0
@@ -78,7 +78,7 @@ class Span:
         noting a record twice is harmless."""
         keys, dead_ranges, growth = self.keys, self.dead_ranges, 0
         if keys is None:
-            self.dead += sum([not record[VERSION] for _key, record in rows])
+            self.dead += sum([follows_deletion(record) for _key, record in rows])
             return 0
         for key, record in rows:
             index = bisect_left(keys, key)
@@ -87,17 +87,25 @@ class Span:
                 if not is_listed:
                     keys.insert(index, key)
                     growth += len(key) + KEY_OVERHEAD_BYTES
-                continue
-            if is_listed:
-                del keys[index]
-                growth -= len(key) + KEY_OVERHEAD_BYTES
-            if record[MODIFIED] > self.deleted_at:
-                self.deleted_at = record[MODIFIED]
+                if not follows_deletion(record):
+                    continue
+            else:
+                if is_listed:
+                    del keys[index]
+                    growth -= len(key) + KEY_OVERHEAD_BYTES
+                if record[MODIFIED] > self.deleted_at:
+                    self.deleted_at = record[MODIFIED]
             index = bisect_left(dead_ranges, (key, key))
             if not index or dead_ranges[index - 1][1] < key:
                 dead_ranges.insert(index, (key, key))
         self.dead_ranges = _reduced(dead_ranges)
         return growth
+
+
+def follows_deletion(record: Stored) -> bool:
+    """Return whether ``record`` is a tombstone or the successor of one. A key that a slot deletes and creates
+    again leaves none, but an iterator still steps over each of its old records."""
+    return not record[VERSION] or record[VERSION] == 1 < record[ORDINAL]
 
 
 def unindexed(start: bytes, end: bytes) -> Span:

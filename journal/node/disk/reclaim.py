@@ -21,7 +21,7 @@ from journal.snapshots.fetch import Phase, read_transfer
 from journal.snapshots.install import has_room_to_install, removals, replaced_ranges
 from journal.space import Space
 from journal.storage import Storage
-from journal.storage.records import CURRENT, RECENT, SESSION, STAGED, family_end
+from journal.storage.records import CURRENT, RECENT, SESSION, SPANS, STAGED, family_end
 from journal.storage.usage import Disk, Range, split
 
 MIB: Final = 1024 * 1024
@@ -32,7 +32,9 @@ BUSY_GARBAGE_BYTES_MAX: Final = 256 * MIB
 RETRY_S: Final = 5.0
 """Delay after a LevelDB compaction that freed little; an open snapshot pins the records that it sees."""
 
-OVERWRITTEN: Final = tuple((family, family_end(family)) for family in (CURRENT, RECENT, SESSION, STAGED))
+OVERWRITTEN: Final = tuple(
+    (family, family_end(family)) for family in (CURRENT, RECENT, SPANS, SESSION, STAGED)
+)
 """Key ranges in which overwritten records lie between live ones, so the garbage there cannot be measured."""
 
 

@@ -400,6 +400,17 @@ def test_keys_that_are_deleted_again_and_again_make_their_span_listed() -> None:
 
 
 @pytest.mark.usefixtures("small_spans")
+def test_key_that_each_slot_deletes_and_creates_again_becomes_listed_and_stays_so() -> None:
+    world, key = with_live_keys(), b"p/m0050"
+    for _ in range(2 * spans.SPAN_KEYS):
+        world.offer(Offer((Delete(key),)), Offer((Put(key, b""),)))
+        index_all(world)
+    assert key in world.space.versions.live.listed()
+    commit(world, [Put(key + b"-%03d" % number, b"") for number in range(100)])
+    assert key in world.space.versions.live.listed(), "after its span is split"
+
+
+@pytest.mark.usefixtures("small_spans")
 def test_tombstones_in_a_listed_span_count_towards_the_limit_of_an_old_condition(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -464,6 +475,21 @@ def test_busy_queue_stores_its_span_seldom_and_a_start_looks_up_few_keys() -> No
     world.storage.get = lambda key: looked_up.append(key[:1]) or get(key)  # type: ignore[method-assign,func-returns-value]
     restart(world)
     assert looked_up.count(CURRENT) <= live.REPLAY_KEYS_MAX and not world.space.versions.live.needs_reindex
+
+
+def test_scattered_deletions_do_not_each_rewrite_a_span(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "REPLAY_KEYS_MAX", 4)
+    world, keys = World(), [b"%0200d" % number for number in range(4_000)]
+    commit(world, [Put(key, b"") for key in keys])
+    commit(world, [Delete(key) for key in keys[::2]])
+    index_all(world)
+    writes: list[Write] = []
+    world.storage.on_write = lambda batch, _sync: writes.extend(batch)
+    for key in random.Random(1).sample(keys[1::2], 500):
+        commit(world, [Delete(key)])
+    assert (
+        sum(len(raw or b"") for key, raw in writes if is_of_index(key)) <= 500 * 2 * live.REPLAY_LISTED_BYTES
+    )
 
 
 @pytest.mark.usefixtures("small_spans")

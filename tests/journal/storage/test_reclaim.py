@@ -19,7 +19,7 @@ from journal.node.disk.reclaim import Reclaimer
 from journal.space import MISSING, Space
 from journal.storage.ballast import Ballast
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.records import CURRENT, family_end
+from journal.storage.records import CURRENT, SPANS, family_end
 from journal.storage.sizing import (
     MIB,
     ballast_bytes,
@@ -90,6 +90,15 @@ async def test_keys_are_merged_once_if_the_index_of_live_keys_cannot_know_their_
     garbage = partial(storage.bytes_in, CURRENT, family_end(CURRENT))
     assert garbage() > MIB
     await reclaim_until(storage, lambda: garbage() < MIB, is_quiet=False, needs_merge=True)
+
+
+async def test_old_records_of_the_index_of_live_keys_are_reclaimed_with_the_deleted_keys(storage):
+    storage.write_now([(SPANS + key, os.urandom(10_000)) for key in KEYS], sync=False)
+    storage.reclaim(b"a", b"z", is_empty=False)
+    storage.write_now([(SPANS + key, None) for key in KEYS], sync=False)
+    garbage = partial(storage.bytes_in, SPANS, family_end(SPANS))
+    assert garbage() > MIB
+    await reclaim_until(storage, lambda: garbage() < MIB, is_quiet=True, replaced_bytes=8 * MIB)
 
 
 async def reclaim_until(storage, holds, *, is_quiet, replaced_bytes=0, needs_merge=False):
