@@ -46,7 +46,7 @@ class Order(Enum):
     """Readers that are further behind reach the others, and from there on they share one pass."""
 
 
-CATCH_UP_ORDERS: Final = (Order.NEAREST_FIRST, Order.FURTHEST_FIRST, Order.FIRST_COME, Order.FURTHEST_FIRST)
+CATCH_UP_ORDERS: Final = (*(Order.NEAREST_FIRST, Order.FURTHEST_FIRST) * 2, Order.FIRST_COME)
 
 
 class Share:

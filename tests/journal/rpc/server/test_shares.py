@@ -73,7 +73,7 @@ async def test_slightly_lagging_reader_overtakes_far_lagging_ones(shares, clock)
     others = many_readers(shares.catch_up, clock)
     await asyncio.sleep(0)
     await read(shares.catch_up, clock, position=1)
-    assert clock.now < 0.3
+    assert clock.now < 0.2
     await others
 
 
@@ -83,7 +83,7 @@ async def test_reader_between_nearer_and_further_ones_is_not_starved(shares, clo
     reading = asyncio.gather(*others)
     await asyncio.sleep(0)
     await read(shares.catch_up, clock, steps=1)
-    # Each of the others goes first once at most, in one slice of four, and slices get half of the time.
+    # Each of the others goes first once at most. Few slices are first come, and slices get half of the time.
     assert clock.now <= len(others) * STEP_S * 4 * 2
     await reading
 
