@@ -104,7 +104,7 @@ class LiveKeys:
         has_deletions, is_listed = False, None
         following: bytes | None = None
         for span in self._spans[first : first + 2 + 2 * keys_max // spans.SPAN_KEYS]:
-            listed = span.keys if knows_deletions or span.deleted_at <= since else None
+            listed = span.keys if knows_deletions or not span.dead_after(since, start, end) else None
             if is_listed is None:
                 is_listed = listed is not None
             if is_listed != (listed is not None) or len(keys) > keys_max:
@@ -117,11 +117,20 @@ class LiveKeys:
                 break
         if not is_listed:
             return None, following
-        if has_deletions:
+        if has_deletions and knows_deletions:
             others = self._recent.keys_after(since, start, following or end, keys_max + 1)
             others += between(self._folding, start, following or end, keys_max + 1)
             keys = sorted({*keys, *others}) if others else keys
         return (keys[:keys_max], keys[keys_max]) if len(keys) > keys_max else (keys, following)
+
+    def deleted_after(self, since: int, start: bytes, end: bytes) -> bytes | None:
+        """Return a key of the range that was deleted after revision ``since``, if the index names one."""
+        last = bisect_left(self._starts, end) if end else None
+        for span in self._spans[bisect_right(self._starts, start) - 1 : last]:
+            for _first, _last, _revision, key in span.dead_after(since, start, end):
+                if start <= key and (not end or key < end):
+                    return key
+        return None
 
     def listed(self) -> Iterator[bytes]:
         """Yield the listed keys, as of about the time of the call."""

@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import field
 from heapq import nlargest
 from itertools import pairwise
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 import msgpack
@@ -35,15 +36,15 @@ DEAD_RANGES_MAX: Final = 8
 KEY_OVERHEAD_BYTES: Final = 48
 """The memory that a listed key takes in addition to its length."""
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 SENTINEL_BYTES: Final = KEY_BYTES_MAX + 1
 SENTINEL_PAYLOAD: Final = HEAD.pack(0, 0, 0, 0, 1)
 """A tombstone of revision 0, which every release takes for an absent key."""
 LAST_SENTINEL: Final = CURRENT + b"\xff" * SENTINEL_BYTES
 """The storage key of the sentinel after all keys."""
 
-DeadRange = tuple[bytes, bytes]
-"""The first and the last key of a range in which keys were deleted."""
+DeadRange = tuple[bytes, bytes, int, bytes]
+"""A range in which keys were deleted: its first and last key, and its newest tombstone's revision and key."""
 Row = tuple[bytes, Stored]
 
 
@@ -73,6 +74,12 @@ class Span:
         """The bytes of memory that its list takes."""
         return sum(map(len, self.keys)) + KEY_OVERHEAD_BYTES * len(self.keys) if self.keys else 0
 
+    def dead_after(self, revision: int, start: bytes, end: bytes) -> list[DeadRange]:
+        """Return its dead ranges that may hold a tombstone from ``start`` to ``end`` after ``revision``."""
+        if self.deleted_at <= revision:
+            return []
+        return [dead for dead in self.dead_ranges if dead[2] > revision and _overlaps(dead, start, end)]
+
     def update(self, rows: Iterable[Row]) -> int:
         """Note the current records of some of its keys; return the change of ``size``. For a listed span,
         noting a record twice is harmless."""
@@ -83,6 +90,7 @@ class Span:
         for key, record in rows:
             index = bisect_left(keys, key)
             is_listed = index < len(keys) and keys[index] == key
+            deleted_at = 0 if record[VERSION] else record[MODIFIED]
             if record[VERSION]:
                 if not is_listed:
                     keys.insert(index, key)
@@ -93,11 +101,13 @@ class Span:
                 if is_listed:
                     del keys[index]
                     growth -= len(key) + KEY_OVERHEAD_BYTES
-                if record[MODIFIED] > self.deleted_at:
-                    self.deleted_at = record[MODIFIED]
+                if deleted_at > self.deleted_at:
+                    self.deleted_at = deleted_at
             index = bisect_left(dead_ranges, (key, key))
             if not index or dead_ranges[index - 1][1] < key:
-                dead_ranges.insert(index, (key, key))
+                dead_ranges.insert(index, (key, key, deleted_at, key))
+            elif (dead := dead_ranges[index - 1])[2] < deleted_at:
+                dead_ranges[index - 1] = dead[0], dead[1], deleted_at, key
         self.dead_ranges = _reduced(dead_ranges)
         return growth
 
@@ -129,7 +139,7 @@ def reindexed(span: Span, rows: Sequence[Row], end: bytes, *, may_list: bool) ->
             pieces.append(Span(low, high, len(keys)))  # further deletions cause another attempt
         else:
             deleted_at = max([record[MODIFIED] for _key, record in tombstones], default=0)
-            dead_ranges = _reduced([(key, key) for key, _record in tombstones])
+            dead_ranges = _reduced([(key, key, record[MODIFIED], key) for key, record in tombstones])
             pieces.append(Span(low, high, keys=keys, deleted_at=deleted_at, dead_ranges=dead_ranges))
     return pieces
 
@@ -141,9 +151,7 @@ def divided(span: Span, *, may_list: bool) -> list[Span]:
         return [span]
     pieces = []
     for low, high, part in _cuts(keys, span.start, span.end):
-        dead_ranges = [
-            (first, last) for first, last in span.dead_ranges if last >= low and (not high or first < high)
-        ]
+        dead_ranges = [dead for dead in span.dead_ranges if _overlaps(dead, low, high)]
         if dead_ranges and may_list:
             pieces.append(
                 Span(low, high, keys=keys[part], deleted_at=span.deleted_at, dead_ranges=dead_ranges)
@@ -178,20 +186,26 @@ def _cuts(keys: list[bytes], start: bytes, end: bytes) -> list[tuple[bytes, byte
     return [(low, high, slice(first, last)) for (low, first), (high, last) in pairwise(bounds)]
 
 
+def _overlaps(dead: DeadRange, start: bytes, end: bytes) -> bool:
+    return dead[1] >= start and (not end or dead[0] < end)
+
+
 def _reduced(dead_ranges: list[DeadRange]) -> list[DeadRange]:
     """If there are too many ranges, return a few that cover them all, with the widest gaps between."""
     if len(dead_ranges) <= 4 * DEAD_RANGES_MAX:
         return dead_ranges
-    gaps: list[tuple[int, bytes, bytes]] = []
+    gaps: list[tuple[int, int, bytes]] = []  # width, the index of the range after it, the key before it
     reached = dead_ranges[0][1]
-    for first, last in dead_ranges:
+    for index, (first, last, _revision, _key) in enumerate(dead_ranges):
         if first > reached:
-            gaps.append((_position(first) - _position(reached), reached, first))
+            gaps.append((_position(first) - _position(reached), index, reached))
         if last > reached:
             reached = last
-    inner = sorted(key for gap in nlargest(DEAD_RANGES_MAX - 1, gaps) for key in gap[1:])
-    bounds = [dead_ranges[0][0], *inner, reached]
-    return list(zip(bounds[::2], bounds[1::2], strict=True))
+    ends = [*sorted(gap[1:] for gap in nlargest(DEAD_RANGES_MAX - 1, gaps)), (len(dead_ranges), reached)]
+    return [
+        (dead_ranges[low][0], last, *max(dead_ranges[low:high], key=itemgetter(2))[2:])
+        for (low, _last), (high, last) in pairwise([(0, b""), *ends])
+    ]
 
 
 def _position(key: bytes) -> int:
@@ -240,9 +254,8 @@ def unpack_span(key: bytes, raw: bytes) -> Span:
     """Decode a span's record. Raises ``RecordDamaged``."""
     try:
         end, live, dead, keys, deleted_at, dead_ranges = msgpack.unpackb(verify_checksum(key, raw))
-        return Span(
-            key[2:], end, live, dead, keys, deleted_at, [(first, last) for first, last in dead_ranges]
-        )
+        dead_ranges = [(first, last, revision, newest) for first, last, revision, newest in dead_ranges]
+        return Span(key[2:], end, live, dead, keys, deleted_at, dead_ranges)
     except (ValueError, TypeError) as error:
         raise RecordDamaged(key, f"it does not decode: {error}") from error
 
@@ -279,7 +292,11 @@ class StoredIndex:
         created, modified, version = record[:3]
         if version and created <= self._checkpoint and not between(span.keys, key, key + b"\0"):
             yield RecordDamaged(span_key(span.start), f"it does not list the live key {key!r}")
-        elif not version and span.deleted_at < modified <= self._checkpoint:
+        elif (
+            not version
+            and 0 < modified <= self._checkpoint
+            and not span.dead_after(modified - 1, key, key + b"\0")
+        ):
             yield RecordDamaged(span_key(span.start), f"it lacks the deletion of {key!r} at {modified}")
 
     def _span_of(self, key: bytes) -> Span:

@@ -447,11 +447,12 @@ def test_keys_created_between_two_ranges_of_deleted_keys_do_not_stay_listed() ->
 def test_listed_span_remembers_few_ranges_that_cover_all_its_deleted_keys() -> None:
     rng, span = random.Random(1), spans.Span(b"", b"", keys=[])
     deleted = [b"%c%d" % (rng.choice(b"axz"), rng.randrange(10**6)) for _ in range(500)]
-    for key in deleted:
-        span.update([(key, ABSENT)])
+    for revision, key in enumerate(deleted, 1):
+        span.update([(key, (0, revision, *ABSENT[2:]))])
     assert len(span.dead_ranges) <= 4 * spans.DEAD_RANGES_MAX
-    assert all(any(first <= key <= last for first, last in span.dead_ranges) for key in deleted)
-    assert not any(first <= b"m" <= last for first, last in span.dead_ranges)
+    assert all(span.dead_after(before, key, key + b"\0") for before, key in enumerate(deleted))
+    assert all(deleted[revision - 1] == key for _first, _last, revision, key in span.dead_ranges)
+    assert not span.dead_after(0, b"m", b"n")
 
 
 @pytest.mark.usefixtures("small_spans")
