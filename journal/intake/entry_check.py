@@ -33,10 +33,13 @@ from journal.space.work import UNKNOWN
 DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Cache limit: the total packed size of the entries whose decoded form is kept until they are folded."""
 
+AT_ONCE_WORK_MAX: Final = 8_192
+"""An entry that costs more is folded in steps. A rewritten offer can (``rewrites``)."""
+
 UNLIMITED: Final = Limits(**{field.name: 2**62 for field in fields(Limits)})
 
 Decoded = tuple[Sequence[Any], bool]
-"""An entry's batches, and whether their cost depends on the key space's contents (``journal.space.work``)."""
+"""An entry's batches, and whether their cost is high or depends on the key space (``journal.space.work``)."""
 
 
 def check_entry(entry: bytes) -> tuple[Sequence[Any] | None, int]:
@@ -77,7 +80,7 @@ class EntryValidator:
         batches, work = check_entry(entry)
         if batches is not None:
             self.work += work % UNKNOWN
-            self._decoded[entry] = batches, work >= UNKNOWN
+            self._decoded[entry] = batches, work > AT_ONCE_WORK_MAX
             self._bytes += len(entry)
             while self._bytes > DECODED_BYTES_MAX:
                 dropped, _batches = self._decoded.popitem(last=False)

@@ -18,8 +18,10 @@ which a retry is recognized (``node.requests.duplicates``).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from hashlib import sha256
-from typing import Any, Final
+from math import ceil
+from typing import Any, Final, TypeVar
 
 import msgpack
 
@@ -30,69 +32,65 @@ from journal.space import Space
 from journal.space.attempt import Attempt
 from journal.space.range_set import RangeSet, between
 from journal.space.record import MODIFIED, VERSION
+from journal.space.spans import Row
 from journal.space.work import OPERATION, Steps
 
 TOMBSTONES_MIN: Final = 256
 """An offer is rewritten if the fold would visit this many tombstones for it."""
 
+TOMBSTONES_READ_MAX: Final = 2_000_000
+"""The tombstones that the leader reads for an old condition, where the index cannot skip them. Seconds."""
+DELETES_WORK_MAX: Final = 1_000_000
+"""The work (``space.work``) that the leader spends on finding the keys of one offer's range deletes."""
+DELETES_MAX: Final = FOLD_DELETE_RANGE_KEYS_MAX
+"""The single deletes that a rewrite adds. No node applies ``offer_operations_max`` to a log entry, but those
+of earlier releases fold single deletes without a pause."""
+DELETE_BYTES: Final = 5
+"""The most that a packed delete takes in addition to its key."""
+
 _MARK: Final = b"the leader rewrote this offer: "
 
+T = TypeVar("T")
 RawOffer = tuple[Any, ...]
+Ranges = Sequence[Sequence[bytes]]
 
 
 def count_tombstones(offer: RawOffer, space: Space) -> Steps[tuple[bool, int]]:
-    """Return (whether a raw offer is worth rewriting, the work of finding out). Only listed spans are read,
-    because the leader cannot skip the tombstones of the others."""
+    """Return (whether a raw offer is worth rewriting, the work of finding out)."""
     ranges = [mutation[1:] for mutation in offer[6] if mutation[0] == DELETE_RANGE]
-    if _has_old_ranges(offer, space):
+    # Entries that are in flight may yet push ``at`` out of the older half of a full index of recent keys.
+    floor = space.conditions.recent_floor
+    if floor and space.compacted <= offer[2] < (floor + space.revision) / 2:
         ranges += offer[4]
-    counted = RangeSet()
-    tombstones = work = 0
-    for bounds in ranges:
-        for start, end, is_counted in counted.parts(*bounds):
-            position = None if is_counted else start
-            while position is not None and work < FOLD_SCAN_RECORDS_MAX:
-                keys, following = space.versions.live.next_part(position, end, space.revision, ROWS_TOGETHER)
-                compacted, step = space.compacted, 1
-                if keys is not None:
-                    rows, rest = space.versions.rows(
-                        position, following or end, ROWS_TOGETHER, since=compacted
-                    )
-                    tombstones += sum([not row[VERSION] and row[MODIFIED] > compacted for _key, row in rows])
-                    following, step = rest or following, step + len(rows)
-                position, work = following, work + step
-                if tombstones >= TOMBSTONES_MIN:
-                    return True, work
-                yield step
-        counted.add(*bounds)
-    return False, work
+    if not ranges:
+        return False, 0
+    has_many, work = yield from _bounded(
+        _has_tombstones(ranges, space, TOMBSTONES_MIN), FOLD_SCAN_RECORDS_MAX
+    )
+    return bool(has_many), work
 
 
 def rewritten(offer: RawOffer, space: Space, limits: Limits) -> Steps[RawOffer | Rejected]:
     """Return an offer that is equivalent to a raw ``offer`` in the present state, maybe itself; or a
     rejection that is permanent.
 
-    No key may change between the steps. The result counts only if ``offer`` then passes the early check,
+    No slot may be folded between the steps. The result counts only if ``offer`` then passes the early check,
     which covers its id, its reads, and a compaction beyond its ``at``.
     """
     sequence, label, at, reads, ranges, expect, mutations = offer
-    if _has_old_ranges(offer, space):
+    if ranges and space.compacted <= at < space.conditions.recent_floor:
         is_unchanged = yield from _check_ranges(at, ranges, space)
         if isinstance(is_unchanged, Rejected):
             return is_unchanged
         if is_unchanged:
             at = space.revision
-    if any(mutation[0] == DELETE_RANGE for mutation in mutations):
-        singles = yield from _with_single_deletes(mutations, space, limits)
-        # A rejection names a mutation by its index, so a mutation that fails must keep its place.
-        if singles is not None and (yield from Attempt(space, space.revision + 1).apply(singles)) is None:
-            mutations = singles
-    if (at, mutations) == (offer[2], offer[6]):
+    bytes_max = min(limits.offer_bytes_max, limits.batch_bytes_max) - len(msgpack.packb(offer))
+    groups, _work = yield from _bounded(_replacements(mutations, space, bytes_max), DELETES_WORK_MAX)
+    if groups is not None and groups != [[mutation] for mutation in mutations]:
+        mutations = yield from _with_same_verdict(mutations, groups, space)
+    if (at, mutations) == (offer[2], offer[6]) or space.get((mark := _mark(offer))[0]) is not None:
         return offer
-    mark = _mark(offer)
-    result = sequence, label, at, reads, ranges, (*expect, mark), mutations
-    is_valid = space.get(mark[0]) is None and len(msgpack.packb(result)) <= limits.offer_bytes_max
-    return result if is_valid else offer
+    return sequence, label, at, reads, ranges, (*expect, mark), mutations
 
 
 def is_rewrite_of(logged: RawOffer, offer: RawOffer) -> bool:
@@ -109,61 +107,117 @@ def _mark(offer: RawOffer) -> tuple[bytes, int]:
     return _MARK + sha256(msgpack.packb([*offer[:6], mutations])).digest(), 0
 
 
-def _has_old_ranges(offer: RawOffer, space: Space) -> bool:
-    """Return whether the fold would scan the ranges of the offer's conditions."""
-    return bool(offer[4]) and space.compacted <= offer[2] < space.conditions.recent_floor
+def _has_tombstones(ranges: Ranges, space: Space, count: int) -> Steps[bool]:
+    """Return whether the fold would visit ``count`` tombstones in ``ranges``. Only listed spans are read,
+    because the leader cannot skip the tombstones of the others."""
+    counted = RangeSet()
+    for bounds in ranges:
+        for start, end, is_counted in counted.parts(*bounds):
+            position = None if is_counted else start
+            while position is not None:
+                keys, following = space.versions.live.next_part(position, end, space.revision, ROWS_TOGETHER)
+                rows: list[Row] = []
+                if keys is not None:
+                    # The part has few live keys, and only those can be large.
+                    compacted, rows_max = space.compacted, max(count, ROWS_TOGETHER) + len(keys)
+                    rows, rest = space.versions.rows(position, following or end, rows_max, since=compacted)
+                    count -= sum([not row[VERSION] and row[MODIFIED] > compacted for _key, row in rows])
+                    following = rest or following
+                yield 1 + len(rows)
+                if count <= 0:
+                    return True
+                position = following
+        counted.add(*bounds)
+    return False
 
 
-def _check_ranges(at: int, ranges: Sequence[Sequence[bytes]], space: Space) -> Steps[bool | Rejected]:
+def _check_ranges(at: int, ranges: Ranges, space: Space) -> Steps[bool | Rejected]:
     """Return True if no key in ``ranges`` changed after ``at``, a rejection if one did, and False if that
     takes too many records to tell."""
-    # The scan cannot skip the tombstones of a span with a later deletion, so look for a recent change first.
+    # The scan cannot skip the tombstones around a later deletion, so first ask both indexes for a change.
     recent = (0, "", space.conditions.recent_floor, (), ranges, (), ())
     if (rejected := space.doomed(recent)) is not None:
         return rejected
-    checked = RangeSet()
-    rows_left = FOLD_SCAN_RECORDS_MAX
+    versions, checked = space.versions, RangeSet()
+    tombstones_left = TOMBSTONES_READ_MAX
     for index, bounds in enumerate(ranges):
+        keys_left = FOLD_SCAN_RECORDS_MAX
         for start, end, is_checked in checked.parts(*bounds):
             position = None if is_checked else start
+            deleted = None if is_checked else versions.live.deleted_after(at, start, end)
+            if deleted is not None and (modified := versions.current(deleted)[MODIFIED]) > at:
+                return Rejected(Reason.RANGE, f"ranges[{index}]", deleted, modified)
             while position is not None:
-                if rows_left <= 0 or at < space.compacted:
-                    return False
-                space.versions.trim()
-                rows, position = space.versions.rows(position, end, ROWS_TOGETHER, since=at)
+                versions.trim()
+                rows, position = versions.rows(position, end, ROWS_TOGETHER, since=at)
                 for key, record in rows:
                     if record[MODIFIED] > at:
                         return Rejected(Reason.RANGE, f"ranges[{index}]", key, record[MODIFIED])
-                rows_left -= len(rows)
+                live = sum([record[VERSION] > 0 for _key, record in rows])
+                keys_left, tombstones_left = keys_left - live, tombstones_left - (len(rows) - live)
+                if keys_left <= 0 or tombstones_left <= 0:
+                    return False
                 yield 1 + len(rows) * OPERATION
         checked.add(*bounds)
     return True
 
 
-def _with_single_deletes(
-    mutations: Sequence[Any], space: Space, limits: Limits
-) -> Steps[tuple[Any, ...] | None]:
-    """Return ``mutations`` with each range delete replaced by deletes of the keys that may then be in its
-    range, in order; None if they are too many. Deleting a key that is already gone changes nothing."""
-    keys_left = min(limits.offer_operations_max, FOLD_DELETE_RANGE_KEYS_MAX)
-    rows_left = FOLD_SCAN_RECORDS_MAX
+def _replacements(mutations: Sequence[Any], space: Space, bytes_max: int) -> Steps[list[list[Any]]]:
+    """Return for each mutation those that replace it: itself, or for a range delete the deletes of the keys
+    that may then be in its range, if they fit. Deleting a key that is already gone changes nothing."""
+    count = sum([mutation[0] == DELETE_RANGE for mutation in mutations])
+    share = ceil(TOMBSTONES_MIN / max(1, count))
+    deletes_left, bytes_left = DELETES_MAX, bytes_max
     created: set[bytes] = set()
-    result: list[Any] = []
+    groups: list[list[Any]] = []
     for mutation in mutations:
+        groups.append([mutation])
+        if mutation[0] == PUT:
+            created.add(mutation[1])
         if mutation[0] != DELETE_RANGE:
-            if mutation[0] == PUT:
-                created.add(mutation[1])
-            result.append(mutation)
             continue
+        if count > 1 and not (yield from _has_tombstones([mutation[1:]], space, share)):
+            continue  # leave ``DELETES_MAX`` to the ranges that need it
         position, end = mutation[1:]
         keys = set(between(sorted(created), position, end))
-        while position is not None:
+        while position is not None and len(keys) <= deletes_left:
             rows, position = space.versions.rows(position, end, ROWS_TOGETHER, since=space.revision)
             keys.update(key for key, record in rows if record[VERSION])
-            rows_left -= len(rows)
-            if len(keys) > keys_left or rows_left < 0:
-                return None
             yield 1 + len(rows) * ROW_WORK
-        keys_left -= len(keys)
-        result += [(DELETE, key) for key in sorted(keys)]
-    return tuple(result)
+        size = sum(map(len, keys)) + DELETE_BYTES * len(keys)
+        if len(keys) <= deletes_left and size <= bytes_left:
+            deletes_left, bytes_left = deletes_left - len(keys), bytes_left - size
+            groups[-1] = [(DELETE, key) for key in sorted(keys)]
+    return groups
+
+
+def _with_same_verdict(
+    mutations: tuple[Any, ...], groups: list[list[Any]], space: Space
+) -> Steps[tuple[Any, ...]]:
+    """Return the replacements (``groups``) of ``mutations`` in a row, if they succeed.
+
+    Otherwise the rejection must name the mutation by the client's index. So each group is cut to one
+    mutation, on the failing key if there is one. That nearly always fails alike; if not, nothing is replaced.
+    """
+    replaced = tuple(mutation for group in groups for mutation in group)
+    rejected = yield from Attempt(space, space.revision + 1).apply(replaced)
+    if rejected is None:
+        return replaced
+    origins = [index for index, group in enumerate(groups) for _mutation in group]
+    origin = origins[int(rejected.where.removeprefix("mutations[").removesuffix("]"))]
+    blamed = (DELETE, rejected.key)
+    cut = tuple(blamed if blamed in group else group[0] if group else (DELETE, _MARK) for group in groups)
+    verdict = yield from Attempt(space, space.revision + 1).apply(cut)
+    return cut if verdict == replace(rejected, where=f"mutations[{origin}]") else mutations
+
+
+def _bounded(steps: Steps[T], work_max: int) -> Steps[tuple[T | None, int]]:
+    """Run ``steps``; return (their result, or None if they take more than ``work_max``, their work)."""
+    work = 0
+    try:
+        while work <= work_max:
+            work += (step := next(steps))
+            yield step
+    except StopIteration as finished:
+        return finished.value, work
+    return None, work

@@ -20,7 +20,7 @@ from journal.space.work import OPERATION, STATE_DEPENDENT, VALUE_BYTES, Steps
 from journal.storage import Write
 
 KEYS_PER_STEP: Final = 256
-"""Keys that an offer deletes or commits before the fold pauses to let the node do other work."""
+"""Keys that an offer stages or commits before the fold pauses to let the node do other work."""
 
 
 class Attempt:
@@ -52,6 +52,8 @@ class Attempt:
     def apply(self, mutations: Sequence[Sequence[Any]]) -> Steps[Rejected | None]:
         """Stage all mutations in order; return the rejection for the first that fails, or None."""
         for index, mutation in enumerate(mutations):
+            if index % KEYS_PER_STEP == KEYS_PER_STEP - 1:
+                yield KEYS_PER_STEP
             try:
                 if mutation[0] in STATE_DEPENDENT:
                     yield OPERATION

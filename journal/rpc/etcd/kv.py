@@ -50,7 +50,7 @@ class Kv:
             field.name in _PLAIN_GET_FIELDS for field, _value in request.ListFields()
         ):
             return self._get(request.key, await backend.current(linearizable=not request.serializable))
-        began, splits, conflicts = backend.edge.loop.time(), False, 0
+        began, over_limits, conflicts = backend.edge.loop.time(), 0, 0
         # A write may be planned on a stale view, because the fold validates it. Any other outcome must
         # come from a current view.
         reads = _reads(request)
@@ -59,7 +59,7 @@ class Kv:
         view = await backend.current(linearizable=not is_local) if is_current else backend.view()
         while True:
             try:
-                plan, action = await backend.run(partial(_planned, request, view, splits))
+                plan, action = await backend.run(partial(_planned, request, view, over_limits))
                 offer = plan.offer
             except CallFailed:
                 if is_current:
@@ -75,7 +75,7 @@ class Kv:
                 if isinstance(verdict, int):
                     return await self._committed(request, action, verdict)
                 conflicts += 1
-                splits = splits or verdict.reason is Reason.LIMIT
+                over_limits += verdict.reason is Reason.LIMIT
                 view = await backend.after_conflict(verdict, began)
             elif is_current:
                 is_scan = any(read.range_end for read in reads or ())
@@ -138,8 +138,9 @@ class Kv:
             view = await backend.after_conflict(verdict, began)
 
 
-def _planned(request: Operation, view: View, splits: bool) -> Steps[tuple[Plan, Action]]:
-    plan = Plan(view, splits=splits)
+def _planned(request: Operation, view: View, over_limits: int) -> Steps[tuple[Plan, Action]]:
+    """Plan a request whose earlier offers got ``LIMIT`` ``over_limits`` times."""
+    plan = Plan(view, splits=over_limits > 0, visits_deleted=over_limits > 1)
     return plan, (yield from plan.decide(request))
 
 

@@ -58,10 +58,11 @@ Action = pb.RangeRequest | pb.DeleteRangeRequest | Write | Branch
 class Plan:
     """Translates one etcd request into an offer: run ``decide``, then read ``offer``."""
 
-    def __init__(self, view: View, *, splits: bool = False) -> None:
-        """``splits``: split each deleted range, as it may exceed the fold's limit for one mutation."""
+    def __init__(self, view: View, *, splits: bool = False, visits_deleted: bool = False) -> None:
+        """``splits``: split each deleted range, as it may exceed the fold's limit for one mutation.
+        ``visits_deleted``: by its tombstones too, if the leader cannot skip them (``intake.rewrites``)."""
         self._view = view
-        self._splits = splits
+        self._splits, self._visits_deleted = splits, visits_deleted
         self._mutations: list[Mutation] = []
         self._put_bytes = self._deleted_keys = 0
         self._expect: dict[bytes, int] = {}
@@ -181,7 +182,7 @@ class Plan:
             return
         if self._splits:  # the fold's limits are per mutation, and the offer is still atomic
             count = pages = 0
-            for part in self._view.parts(span, visits_deleted=True):
+            for part in self._view.parts(span, visits_deleted=self._visits_deleted):
                 self._count_deleted(len(part.rows))
                 count, pages = count + len(part.rows), pages + 1
                 if count >= FOLD_DELETE_RANGE_KEYS_MAX // 2 or pages >= _PIECE_PAGES_MAX:

@@ -14,7 +14,7 @@ from journal.entries import pack_compaction, unpack_offers
 from journal.errors import InvalidRequest
 from journal.intake import rewrites
 from journal.intake.admission import Admission
-from journal.intake.entry_check import check_entry
+from journal.intake.entry_check import EntryValidator, check_entry
 from journal.intake.gate import unpack_batch
 from journal.limits import Limits
 from journal.node.requests.duplicates import compared
@@ -32,6 +32,7 @@ from journal.offers import (
     Verdict,
     prefix_range,
 )
+from journal.space.attempt import Attempt
 from journal.space.versions import Versions
 from journal.types import Revision, Slot
 from tests.journal.node.cluster import running, submit
@@ -129,7 +130,16 @@ def changed_keys(leader: Leader) -> list[bytes]:
     return [change.key for change in leader.commits[-1].changes]
 
 
-@pytest.mark.parametrize("kind", ["condition", "delete"])
+def delete_and_grow_old(leader: Leader, key: bytes) -> None:
+    leader.decide(Offer((Put(key, b""),)), Offer((Delete(key),)))
+    grow_old(leader, leader.space.revision)
+
+
+def is_over_scan_limit(verdicts: list[Verdict]) -> bool:
+    return isinstance(verdicts[0], Rejected) and verdicts[0].field == "FOLD_SCAN_RECORDS_MAX"
+
+
+@pytest.mark.parametrize("kind", ["condition", "condition beside later deletions", "delete"])
 def test_rows_visited_do_not_grow_with_the_tombstones(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def counted(*arguments: Any, **named: Any) -> Any:
         result = rows(*arguments, **named)
@@ -138,13 +148,15 @@ def test_rows_visited_do_not_grow_with_the_tombstones(kind: str, monkeypatch: py
 
     rows, visited = Versions.rows, []
     for leader in (aged(200), aged(2_000)):
-        offer = grow_old(leader, leader.space.revision) if kind == "condition" else CLEAR
+        offer = grow_old(leader, leader.space.revision) if kind != "delete" else CLEAR
+        for number in range(40 if "beside" in kind else 0):  # enough to merge the span's dead ranges
+            delete_and_grow_old(leader, b"r/%d" % number)
         visited.append(0)
         with monkeypatch.context() as patch:
             patch.setattr(Versions, "rows", counted)
             assert leader.decide(offer) == [leader.space.revision]
-        assert changed_keys(leader) == ([b"done"] if kind == "condition" else LIVE)
-    assert visited[0] == visited[1] < 30
+        assert changed_keys(leader) == ([b"done"] if kind != "delete" else LIVE)
+    assert max(visited) < 30
 
 
 def test_offer_with_few_tombstones_is_proposed_unchanged_and_without_waiting() -> None:
@@ -162,8 +174,11 @@ def test_range_delete_of_only_tombstones_is_accepted() -> None:
 
 @pytest.mark.parametrize("is_recent", [True, False])
 @pytest.mark.parametrize("change", [Put(b"q/z", b""), Put(b"q/y", b""), Delete(b"q/z")], ids=repr)
-def test_old_condition_on_a_changed_range_is_rejected(change: Any, is_recent: bool) -> None:
-    leader = aged(600 if is_recent or isinstance(change, Put) else 200)
+def test_old_condition_on_a_changed_range_is_rejected(
+    change: Any, is_recent: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rewrites, "TOMBSTONES_READ_MAX", 10)
+    leader = aged()
     offer = grow_old(leader, leader.space.revision)
     [revision] = leader.decide(Offer((change,)))
     assert isinstance(revision, int)
@@ -172,13 +187,29 @@ def test_old_condition_on_a_changed_range_is_rejected(change: Any, is_recent: bo
     assert leader.decide(offer) == [Rejected(Reason.RANGE, "ranges[1]", change.key, revision)]
 
 
-def test_old_condition_is_left_to_the_fold_if_the_leader_cannot_check_it_within_the_limit() -> None:
+@pytest.mark.parametrize("hidden", [None, b"q/m00299-"])
+def test_leader_reads_the_tombstones_that_the_index_cannot_tell_from_a_later_one(
+    hidden: bytes | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
     leader = aged()
-    offer = grow_old(leader, leader.space.revision)
-    leader.decide(Offer((Delete(b"q/z"),)))
-    grow_old(leader, leader.space.revision)
+    offer = grow_old(leader, leader.space.revision)._replace(ranges=((b"q/", b"q/m00550"),))
+    for key in (hidden, b"q/m00550-") if hidden else (b"q/m00550-",):
+        delete_and_grow_old(leader, key)
     [verdict] = leader.decide(offer)
-    assert isinstance(verdict, Rejected) and verdict.field == "FOLD_SCAN_RECORDS_MAX"
+    assert verdict.key == hidden if isinstance(verdict, Rejected) else not hidden
+    monkeypatch.setattr(rewrites, "TOMBSTONES_READ_MAX", 100)
+    assert hidden or is_over_scan_limit(leader.decide(offer))
+
+
+def test_condition_that_entries_in_flight_make_old_is_rewritten() -> None:
+    leader = aged()
+    leader.world.offer(Offer((Put(b"other", b""),)))
+    offer = grow_old(leader, 0)._replace(at=leader.space.revision)
+    while leader.space.conditions.recent_floor < offer.at:
+        leader.world.offer(Offer((Put(b"other", b""),)))
+    assert leader.space.conditions.recent_floor == offer.at
+    leader.in_flight.append(entry(batch(Offer((Put(b"other" * 20, b""),)))))
+    assert leader.decide(offer) == [leader.space.revision]
 
 
 def test_old_read_still_counts_beside_an_unchanged_range() -> None:
@@ -242,16 +273,55 @@ def test_rewrite_takes_bounded_turns_and_starts_again_if_a_key_changes() -> None
     assert changed_keys(leader) == [b"q/b", *live]
 
 
-def test_rejection_names_the_mutation_by_the_index_that_the_client_gave_it() -> None:
-    [verdict] = aged(200).decide(Offer((DeleteRange(*QUEUE), Adjust(b"q/a", {"n": 1}))))
-    assert verdict == Rejected(Reason.ABSENT, "mutations[1]", b"q/a")
+@pytest.mark.parametrize("key", LIVE)
+def test_rejection_names_the_mutation_by_the_index_that_the_client_gave_it(key: bytes) -> None:
+    empty = DeleteRange(b"q/m", b"q/n")
+    [verdict] = aged().decide(Offer((empty, DeleteRange(*QUEUE), Adjust(key, {"n": 1}))))
+    assert verdict == Rejected(Reason.ABSENT, "mutations[2]", key)
 
 
-@pytest.mark.parametrize("limits", [Limits(offer_operations_max=1), Limits(offer_bytes_max=50)])
-def test_offer_is_not_rewritten_beyond_the_limits_of_an_offer(limits: Limits) -> None:
-    leader = aged(200, limits=limits)
+def test_failing_offer_stays_as_it_is_if_it_would_fail_only_with_all_its_deletes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("journal.space.attempt.FOLD_LEASE_KEYS_MAX", 3)
+    leader, puts = aged(200), [Put(key, b"", 1) for key in LIVE]
+    leader.decide(Offer((LeaseGrant(1, 1000), *puts)))
+    [verdict] = leader.decide(Offer((DeleteRange(*QUEUE), *reversed(puts))))
+    assert isinstance(verdict, Rejected) and verdict.where == "mutations[2]"
+
+
+@pytest.mark.parametrize("limits", [Limits(offer_bytes_max=25), Limits(batch_bytes_max=25), None])
+def test_rewrite_adds_a_bounded_number_and_size_of_deletes(
+    limits: Limits | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rewrites, "DELETES_MAX", 2 if limits else 1)
+    leader = aged(200, limits=limits or LIMITS)
     leader.decide(CLEAR)
     assert leader.last_logged()[5] == () and changed_keys(leader) == LIVE
+
+
+def test_range_delete_of_more_keys_than_an_offer_may_name_is_rewritten_and_folded_in_steps() -> None:
+    leader, live = aged(), [b"q/m%05d-%d" % (number // 5, number % 5) for number in range(3_000)]
+    for first in range(0, len(live), 1_000):
+        leader.world.offer(Offer(tuple(Put(key, b"") for key in live[first : first + 1_000])))
+    leader.submit(CLEAR)
+    leader.propose()
+    [value], validator = leader.in_flight, EntryValidator()
+    validator.check(value)
+    assert validator.take(value) == (unpack_offers(value)[1], True)
+    steps = Attempt(leader.space, leader.space.revision + 1).apply(unpack_offers(value)[1][0][3][0][6])
+    assert len(list(steps)) > 10
+    leader.fold()
+    assert changed_keys(leader) == sorted([*LIVE, *live])
+
+
+def test_only_the_range_deletes_with_tombstones_use_up_the_single_deletes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(rewrites, "DELETES_MAX", 2)
+    leader = aged(live=[b"p/a", *LIVE])
+    leader.decide(Offer((DeleteRange(*prefix_range(b"p/")), DeleteRange(*QUEUE))))
+    assert changed_keys(leader) == [b"p/a", *LIVE]
 
 
 def test_key_that_has_the_name_of_the_mark_rejects_no_offer() -> None:

@@ -262,6 +262,7 @@ def test_delete_of_more_keys_than_one_mutation_allows_takes_one_revision(node):
 @on_a_node
 def test_delete_of_a_range_with_more_tombstones_than_one_mutation_allows_is_split(node, monkeypatch):
     monkeypatch.setattr(view, "PAGE_KEYS", 2)
+    monkeypatch.setattr("journal.intake.rewrites.DELETES_MAX", 0)
     monkeypatch.setattr("journal.rpc.etcd.plan._PIECE_PAGES_MAX", 1)
     monkeypatch.setattr("journal.space.reached.FOLD_SCAN_RECORDS_MAX", 1_100)
     for half in (b"a", b"b"):
@@ -269,6 +270,25 @@ def test_delete_of_a_range_with_more_tombstones_than_one_mutation_allows_is_spli
         node.etcd(pb.DeleteRangeRequest(key=half, range_end=half + b"~"))
     node.offer(Put(b"etcd/c", b""))
     assert node.etcd(pb.DeleteRangeRequest(**EVERYTHING)).deleted == 1
+
+
+@on_a_node
+def test_delete_of_more_keys_than_one_mutation_allows_does_not_visit_the_tombstones(node, monkeypatch):
+    def parts(self, span, *, visits_deleted=False, **options):
+        visits.append(visits_deleted)
+        return original(self, span, visits_deleted=visits_deleted, **options)
+
+    original, visits = view.View.parts, []
+    monkeypatch.setattr(view.View, "parts", parts)
+    monkeypatch.setattr("journal.space.reached.FOLD_SCAN_RECORDS_MAX", 500)
+    for module in ("intake.footprint", "rpc.etcd.plan", "space.reached"):
+        monkeypatch.setattr(f"journal.{module}.FOLD_DELETE_RANGE_KEYS_MAX", 600)
+    monkeypatch.setattr("journal.intake.rewrites.DELETES_MAX", 600)
+    for name in (b"a", b"b"):
+        node.offer(*(Put(b"etcd/%s%03d" % (name, number), b"") for number in range(900)))
+    node.offer(*(Delete(b"etcd/b%03d" % number) for number in range(900)))
+    assert node.etcd(pb.DeleteRangeRequest(**EVERYTHING)).deleted == 900
+    assert visits and not any(visits)
 
 
 @on_a_node
