@@ -53,6 +53,7 @@ from journal.security.lifetime import Lifetime
 from journal.security.policy import Caller
 from journal.security.records import AUTHORITIES
 from journal.snapshots.serve import SnapshotPart
+from journal.space.work import UNKNOWN
 from journal.status import Activity, Alarm, Counters, LinkStatus, not_ready
 from journal.status import NodeMember as NodeMember
 from journal.status import NodeStatus as NodeStatus
@@ -307,13 +308,21 @@ class Node(NodeLoop):
         self.read_barrier(folded)
 
     def _enqueue(self, batch: RawBatch, reply: Reply) -> None:
-        may_rewrite = not isinstance(reply, ComparingReply)
+        may_rewrite = not isinstance(reply, ComparingReply) or (
+            batch.work >= UNKNOWN and self._do_all_know_rewrites()  # only such batches have ranges
+        )
         self._admission.submit(batch, reply, is_from_client=True, may_rewrite=may_rewrite)
         wait_s = self._wait_s(self._clock.now())
         if wait_s == 0:
             self.wake()
         elif wait_s < inf:
             self._driver.wake_in(wait_s)
+
+    def _do_all_know_rewrites(self) -> bool:
+        """Return whether every member has told this leader that it would recognize a rewritten offer."""
+        core = self._core
+        informed = {node for node, peer in core.peers_progress.items() if peer.knows_rewrites}
+        return {*core.membership.nodes, *core.newest_membership[1].nodes} <= {self.config.node, *informed}
 
     def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
         """Return the verdict for an offer id, as far as this node has folded. None: not seen. ``Expired``: it

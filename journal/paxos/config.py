@@ -37,6 +37,7 @@ class PeerProgress(NamedTuple):
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
+    knows_rewrites: bool = False
 
 
 class DiskState(NamedTuple):

@@ -91,6 +91,7 @@ class _Peer:
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
+    knows_rewrites: bool = False
     accepted: Slot = NOTHING
 
 
@@ -353,7 +354,7 @@ class Leadership:
         peer.probe = max(peer.probe, reply.probe)
         peer.full, peer.compact_to, peer.overfull = reply.full, reply.compact_to, reply.overfull
         peer.can_rest, peer.rests, peer.for_room = reply.can_rest, reply.rests, reply.for_room
-        peer.disk_hangs = reply.disk_hangs
+        peer.disk_hangs, peer.knows_rewrites = reply.disk_hangs, reply.knows_rewrites
         if reply.full or self.has_full_peer:
             self.has_full_peer = any(peer.full for peer in self._peers.values())
         if self.reads.is_confirming:
@@ -470,6 +471,7 @@ class Leadership:
                 peer.rests,
                 peer.for_room,
                 peer.disk_hangs,
+                peer.knows_rewrites,
             )
             for node, peer in sorted(self._peers.items())
             if node != me

@@ -167,6 +167,8 @@ class HeartbeatReply:
     for_room: int = 0
     """How many revisions of the compaction request ``compact_to`` are due only to low disk space."""
     disk_hangs: bool = False
+    knows_rewrites: bool = True
+    """False if the follower's version takes the retry of a rewritten offer for another offer."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,8 +24,8 @@ OffersAt = Callable[[Iterable[int]], Mapping[int, Any]]
 class ComparingReply:
     """Passes the verdicts of the batch ``data`` on to ``reply``, once they are ``compared``.
 
-    The leader does not rewrite such a batch's offers (``intake.rewrites``): during an upgrade its retry may
-    reach a leader of an earlier release, which would report an applied offer as another one, and not applied.
+    The leader rewrites such a batch's offers (``intake.rewrites``) only once all members are upgraded. A
+    retry might otherwise reach a leader of release 1.0.0, which would report an applied offer as not applied.
     """
 
     data: bytes

@@ -131,6 +131,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     rests=rests,
                     for_room=for_room,
                     disk_hangs=message.disk_hangs,
+                    knows_rewrites=message.knows_rewrites,
                 )
             )
         case messages.PreVote(ballot, chosen):
@@ -223,6 +224,7 @@ _DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
         m.rests,
         m.for_room,
         m.disk_hangs,
+        m.knows_rewrites,
     ),
     "pre_vote": lambda m: messages.PreVote(_unpack_ballot(m.ballot), Slot(m.chosen)),
     "pre_vote_reply": lambda m: messages.PreVoteReply(
