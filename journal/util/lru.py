@@ -20,10 +20,6 @@ class LruCache(Generic[K, V]):
         self._on_evicted = on_evicted
         self._entries: OrderedDict[K, tuple[V, int]] = OrderedDict()
 
-    def items(self) -> list[tuple[K, V]]:
-        """Return the entries, without marking them as used."""
-        return [(key, entry[0]) for key, entry in self._entries.items()]
-
     def get(self, key: K) -> V | None:
         entry = self._entries.get(key)
         if entry is None:

@@ -12,12 +12,12 @@ from typing import Final, NamedTuple
 
 from journal.commits import Change, Interest
 from journal.node.fold.tails import TailChunk
-from journal.rpc.etcd import keys
+from journal.rpc.etcd import keys, wire
 from journal.rpc.etcd.errors import over_limit
-from journal.rpc.etcd.view import RESPONSE_BYTES_MAX, fill
+from journal.rpc.etcd.view import RESPONSE_BYTES_MAX
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record, Space
-from journal.space.record import CREATED, MODIFIED, ORDINAL, VERSION, Stored
+from journal.space.record import CREATED, MODIFIED, ORDINAL, PAYLOAD, VERSION, Stored
 from journal.types import Revision
 from journal.util.lazy import dataclass
 from journal.util.lru import LruCache
@@ -30,6 +30,10 @@ LATEST_BYTES_MAX: Final = 32 * 1024 * 1024
 """Size limit of the keys' latest records, for all watches that catch up."""
 ENTRY_BYTES: Final = 250
 """Python's memory overhead for an entry of either."""
+PAUSE_WORK: Final = 32
+"""The work after which building may pause. An event costs 1, and 1 more for each ``WORK_BYTES`` that it
+handles. Looking up an old version costs all of it."""
+WORK_BYTES: Final = 4096
 
 
 class WatchSpec(NamedTuple):
@@ -108,11 +112,12 @@ class Events:
         self._young: dict[tuple[int, bytes, bool], bytes] = {}
         self._old: dict[tuple[int, bytes, bool], bytes] = {}
         self._young_bytes = 0
+        self._work = 0  # since the last pause
         self._latest: LruCache[tuple[keys.Span, bool, int], _Latest] = LruCache(LATEST_BYTES_MAX)
         """By key range, ``prev_kv`` and cursor. The watch that builds the next event takes the entry."""
 
     def responses(self, wanted: WatchSpec, cursor: Cursor, chunk: TailChunk) -> Iterator[Response | None]:
-        """Yield the responses for ``chunk``, and None between two new events, where the caller may pause.
+        """Yield the responses for ``chunk``, and None after ``PAUSE_WORK``, where the caller may pause.
 
         A response holds the events of whole revisions, unless the watch allows fragments. Raises
         ``RevisionCompacted``, and ``CallFailed`` for a revision too large for one response.
@@ -155,9 +160,14 @@ class Events:
                 elif (event := self._young.get(name)) is None:
                     event = self._old.get(name)
                 if event is None:
-                    if latest is not None:
-                        yield revision, None
-                    elif seen == revision or not (latest := self._latest.pop((wanted.span, prev_kv, seen))):
+                    if self._work >= PAUSE_WORK:
+                        self._work = 0
+                        self._space.versions.trim()
+                        if latest is not None:
+                            yield revision, None
+                    if latest is None and (
+                        seen == revision or not (latest := self._latest.pop((wanted.span, prev_kv, seen)))
+                    ):
                         latest = _Latest({})
                     event = self._build(revision, change, prev_kv, latest)
                 elif latest is not None and key in latest.records:
@@ -173,40 +183,40 @@ class Events:
         """Encode and cache the event for ``change``; empty if there is none. Updates ``latest``."""
         key, value, lease = change
         current = self._space.versions.current(key)
-        self._space.versions.trim()
         is_known, before = True, None
         if key in latest.records:
             before = latest.pop(key)
         elif value is None or (prev_kv and (current[ORDINAL] > 1 or current[MODIFIED] != revision)):
-            before = self._space.get(key, revision - 1)
+            before = self._look_up(key, revision - 1)
         else:
             is_known = False
-        response = pb.WatchResponse()
-        event = response.events.add()
-        kv = event.kv
-        kv.key, kv.mod_revision = keys.outside(key), revision
         if value is None:
-            event.type = event.DELETE
+            kv = wire.key_value(key, 0, revision, 0, 0, b"")
+            if current[MODIFIED] > revision:
+                latest.put(key, None)
         else:
-            origin = (
+            create, version = (
                 (revision, 1) if is_known and not before else self._origin(key, revision, before, current)
             )
-            kv.create_revision, kv.version = origin
-            kv.lease, kv.value = lease, value
-        if current[MODIFIED] > revision:
-            if value is None:
-                latest.put(key, None)
-            else:
-                latest.put(key, Record(origin[0], revision, origin[1], lease, value if prev_kv else b""))
-        if prev_kv and before is not None:
-            fill(event.prev_kv, key, before)
-        # Without either record, a single offer through the journal's own API put the key and deleted it.
-        encoded = b"" if value is None and before is None else response.SerializeToString()
+            kv = wire.key_value(key, create, revision, version, lease, value)
+            if current[MODIFIED] > revision:
+                latest.put(key, Record(create, revision, version, lease, value if prev_kv else b""))
+        if value is None and before is None:
+            encoded = b""  # a single offer through the journal's own API put the key and deleted it
+        else:
+            encoded = wire.event(
+                kv, wire.key_value(key, *before) if prev_kv and before else b"", value is None
+            )
         if self._young_bytes > ENCODED_BYTES_MAX // 2:
             self._old, self._young, self._young_bytes = self._young, {}, 0
         self._young[revision, key, prev_kv] = encoded
         self._young_bytes += ENTRY_BYTES + len(key) + len(encoded)
+        self._work += 1 + (len(encoded) + len(current[PAYLOAD])) // WORK_BYTES
         return encoded
+
+    def _look_up(self, key: bytes, revision: int) -> Record | None:
+        self._work += PAUSE_WORK
+        return self._space.get(key, revision)
 
     def _origin(
         self, key: bytes, revision: Revision, before: Record | None, current: Stored
@@ -221,6 +231,6 @@ class Events:
             # One offer may delete a key and create it again, which its commit does not show.
             if before is not None and before.create == current[CREATED]:
                 return before.create, before.version + 1
-        record = self._space.get(key, revision)
+        record = self._look_up(key, revision)
         assert record is not None, (key, revision)
         return record.create, record.version

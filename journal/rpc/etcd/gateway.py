@@ -9,7 +9,7 @@ import asyncio
 import json
 import re
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -28,6 +28,7 @@ from journal.rpc.etcd.api import METHODS, Api, refusal
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.etcd.errors import Error, invalid
 from journal.rpc.etcd.members import CLUSTER_VERSION, VERSION
+from journal.rpc.etcd.wire import LongRange
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
@@ -132,6 +133,10 @@ class Etcd(Api):
             raise invalid(f"expected one JSON object, got {len(requests)}")
         message = requests[0] if requests else method.request()
         response = await bridge.host().run(self.call, name, needs_leader, message, request.caller)
+        if isinstance(response, LongRange):
+            listed = _RangeBody(response, self._unsent)
+            listed.hold(response.ByteSize(), Error.TOO_MANY_REQUESTS)
+            return Reply(listed.opening, content_type="application/json", stream=listed, is_finite=True)
         size = response.ByteSize()  # which encodes it, so only once
         if size <= INLINE_BYTES_MAX:
             return Reply(await _json(response, size, "%s"), content_type="application/json")
@@ -168,6 +173,26 @@ class _CountedBody:
 
     async def aclose(self) -> None:
         self.release()
+
+
+class _RangeBody(_CountedBody):
+    """The JSON of a long list after its ``opening``, converted a part at a time as the client reads it."""
+
+    def __init__(self, response: LongRange, unsent: dict[_CountedBody, int]) -> None:
+        super().__init__(unsent)
+        self.opening = _to_json(response.head).removesuffix(b"}") + b',"kvs":['
+        self._pieces = self._convert(response)
+
+    @staticmethod
+    def _convert(response: LongRange) -> Iterator[bytes]:
+        for index, part in enumerate(response.parts()):
+            yield (b"," if index else b"") + _to_json(part).removeprefix(b'{"kvs":[').removesuffix(b"]}")
+        yield b"]}"
+
+    async def __anext__(self) -> bytes:
+        if piece := await trio.to_thread.run_sync(next, self._pieces, b"", limiter=_THREAD):
+            return piece
+        raise StopAsyncIteration
 
 
 class _Stream(_CountedBody):
@@ -275,14 +300,15 @@ def _check_enums(fields: dict[str, Any], message: Any) -> None:
 
 
 async def _json(message: Message, size: int, form: str) -> bytes:
-    def convert() -> bytes:
-        before, _marker, after = form.partition("%s")
-        body = bytearray(before.encode())
-        _append_json(body, json_format.MessageToDict(message, preserving_proto_field_name=True))
-        body += after.encode()
-        return bytes(body)
+    return await _converted(size, partial(_to_json, message, form))
 
-    return await _converted(size, convert)
+
+def _to_json(message: Message, form: str = "%s") -> bytes:
+    before, _marker, after = form.partition("%s")
+    body = bytearray(before.encode())
+    _append_json(body, json_format.MessageToDict(message, preserving_proto_field_name=True))
+    body += after.encode()
+    return bytes(body)
 
 
 def _append_json(body: bytearray, value: Any) -> None:

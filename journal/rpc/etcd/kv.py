@@ -19,6 +19,7 @@ from journal.rpc.etcd.plan import LABEL, Action, Plan
 from journal.rpc.etcd.ranges import Budget
 from journal.rpc.etcd.results import Results
 from journal.rpc.etcd.view import View, fill
+from journal.rpc.etcd.wire import LongRange
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.policy import Caller
 from journal.space.work import Steps
@@ -111,11 +112,12 @@ class Kv:
     ) -> Any:
         def build() -> Steps[tuple[Any, int]]:
             response, budget = _RESPONSES[type(request)](), Budget(self._bytes_max)
-            yield from Results(before, self._counts, budget).write(action, response)
-            return response, budget.used
+            long = LongRange(response) if is_scan and isinstance(request, pb.RangeRequest) else None
+            yield from Results(before, self._counts, budget).write(action, response, long)
+            self._backend.sign(response.header, revision)
+            return long if long and long.has_parts else response, budget.used
 
         response, _size = await self._backend.run(build, _SIZE, is_scan=is_scan)
-        self._backend.sign(response.header, revision)
         return response
 
     async def compact(self, request: pb.CompactionRequest, caller: Caller) -> pb.CompactionResponse:

@@ -17,11 +17,14 @@ from journal.rpc.etcd import keys
 from journal.rpc.etcd.draft import Draft
 from journal.rpc.etcd.errors import over_limit
 from journal.rpc.etcd.view import KEY_VALUE_BYTES, PAGE_BYTES, STEP_KEYS, Row, add_all
+from journal.rpc.etcd.wire import LongRange
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space.work import Steps
 
 SORT_STEP_KEYS: Final = 8_192
 """Keys that are sorted in one step. Longer lists are merged from runs of this length."""
+LONG_BYTES: Final = 128 * 1024
+"""A response that has grown beyond this is encoded as it is read (``LongRange``)."""
 
 _SORT_KEYS: Final[Sequence[Callable[[Row], Any]]] = (
     itemgetter(0),
@@ -59,9 +62,17 @@ class Budget:
 
 
 class RangeRead:
-    """Fills in the response to a Range: run ``steps``."""
+    """Fills in the response to a Range: run ``steps``. With ``long``, many keys go there instead."""
 
-    def __init__(self, draft: Draft, request: pb.RangeRequest, response: pb.RangeResponse, budget: Budget):
+    def __init__(
+        self,
+        draft: Draft,
+        request: pb.RangeRequest,
+        response: pb.RangeResponse,
+        budget: Budget,
+        long: LongRange | None = None,
+    ) -> None:
+        self._long, self._added = long, 0
         self._draft = draft.at(request.revision) if request.revision > 0 else draft
         self._request, self._response, self._budget = request, response, budget
         self._span = keys.span(request.key, request.range_end)
@@ -81,7 +92,7 @@ class RangeRead:
             count = yield from self._sorted() if request.sort_target or self._descends else self._ascending()
         response.count = (yield from self._draft.count(self._span)) if count is None else count
         if not (request.count_only or self._is_filtered):
-            response.more = response.count > len(response.kvs)
+            response.more = response.count > self._added
 
     def _ascending(self) -> Steps[int | None]:
         """Add the first keys to the response. Return the number of keys in the range if it read them all."""
@@ -92,10 +103,9 @@ class RangeRead:
             count += len(part.rows)
             rows = self._filtered(part.rows)
             sizes = _sizes(rows)
-            fitting = self._fitting(sizes, len(response.kvs))
+            fitting = self._fitting(sizes, self._added)
             response.more = fitting < len(rows)
-            self._budget.spend(sizes[fitting])
-            add_all(response.kvs, rows[:fitting])
+            self._add(rows[:fitting], sizes[fitting])
             yield part.work
             if (response.more or 0 < wanted <= count) and part.span[1] < self._span[1]:
                 return None
@@ -159,10 +169,17 @@ class RangeRead:
         while start < len(rows):
             sizes = _sizes(rows[start : start + STEP_KEYS])
             count = max(1, bisect_right(sizes, PAGE_BYTES) - 1)
-            self._budget.spend(sizes[count])
-            add_all(self._response.kvs, rows[start : start + count])
+            self._add(rows[start : start + count], sizes[count])
             start += count
             yield count + sizes[count] // 1024
+
+    def _add(self, rows: list[Row], size: int) -> None:
+        self._budget.spend(size)
+        self._added += len(rows)
+        if self._long is not None and self._budget.used > LONG_BYTES:
+            self._long.add(rows)
+        else:
+            add_all(self._response.kvs, rows)
 
     def _fitting(self, sizes: list[int], keys_before: int, bytes_before: int = 0) -> int:
         """Return how many more rows belong in the page. It has at least one, or a list would stall."""

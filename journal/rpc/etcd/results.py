@@ -10,6 +10,7 @@ from journal.rpc.etcd.draft import Draft
 from journal.rpc.etcd.plan import Action, Branch, Write
 from journal.rpc.etcd.ranges import Budget, RangeRead
 from journal.rpc.etcd.view import View, add_all, fill, size_of, work_of
+from journal.rpc.etcd.wire import LongRange
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space.work import Steps
 
@@ -29,8 +30,9 @@ class Results:
         self._draft = Draft(before, counts)
         self._budget = budget
 
-    def write(self, action: Action, response: Any) -> Steps[None]:
-        """Fill in ``response`` for one operation of a transaction. Raises ``CallFailed`` if too large."""
+    def write(self, action: Action, response: Any, long: LongRange | None = None) -> Steps[None]:
+        """Fill in ``response`` for one operation of a transaction; see ``RangeRead`` for ``long``. Raises
+        ``CallFailed`` if it is too large."""
         if isinstance(action, Write):
             key = action.put.key
             if action.prev_kv and (replaced := self._before.get(key)):
@@ -46,7 +48,7 @@ class Results:
                     nested, getattr(response.responses.add(), _RESPONSE_FIELDS[type(nested)])
                 )
         elif isinstance(action, pb.RangeRequest):
-            yield from RangeRead(self._draft, action, response, self._budget).steps()
+            yield from RangeRead(self._draft, action, response, self._budget, long).steps()
         else:
             yield from self._delete(action, response)
         response.header.revision = self._revision

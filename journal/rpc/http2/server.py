@@ -36,7 +36,10 @@ _UNREAD_BYTES = 256 * 1024
 
 
 class _Unsent:
-    """A response message blocked by flow control, and the offset up to which it has been sent."""
+    """A response message blocked by flow control, and the offset up to which it has been sent.
+
+    The offset begins below zero, in the message's prefix. Joining the two would copy many megabytes.
+    """
 
     __slots__ = ("call", "data", "is_last", "offset")
 
@@ -44,7 +47,7 @@ class _Unsent:
         self.call = call
         self.data = data
         self.is_last = is_last
-        self.offset = 0
+        self.offset = -MESSAGE_PREFIX_BYTES
 
 
 class Connection(Http2End, asyncio.Protocol):
@@ -465,7 +468,7 @@ class Connection(Http2End, asyncio.Protocol):
 
     def _send_later(self, call: Call, message: bytes, *, is_last: bool) -> None:
         assert call.stream not in self._unsent, "one message at a time"
-        unsent = _Unsent(call, frames.message_prefix(len(message)) + message, is_last=is_last)
+        unsent = _Unsent(call, message, is_last=is_last)
         if not self._send_part(unsent):
             self._buffer(unsent)
         if is_last:
@@ -539,12 +542,15 @@ class Connection(Http2End, asyncio.Protocol):
             room = min(self._window, self._stream_window + unsent.call.credit, frames.FRAME_BYTES_MAX)
             if room <= 0:
                 return False
-            part = data[unsent.offset : unsent.offset + room]
-            self._write(frames.HEADER.pack(len(part) >> 8, len(part) & 0xFF, frames.DATA, 0, stream))
-            self._out.append(part)  # a view: a response of many megabytes is copied only by ``flush``
-            unsent.offset += len(part)
-            unsent.call.credit -= len(part)
-            self._window -= len(part)
+            start, size = unsent.offset, min(room, len(data) - unsent.offset)
+            self._write(frames.HEADER.pack(size >> 8, size & 0xFF, frames.DATA, 0, stream))
+            if start < 0:
+                self._out.append(frames.message_prefix(len(data))[start:][:size])
+            unsent.offset += size
+            # A view: a response of many megabytes is copied only by ``flush``.
+            self._out.append(data[max(start, 0) : max(unsent.offset, 0)])
+            unsent.call.credit -= size
+            self._window -= size
         if unsent.is_last:
             self._write(self._with_table_update(frames.reply_tail(stream)))
             self._stop_request(unsent.call)

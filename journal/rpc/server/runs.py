@@ -42,7 +42,9 @@ class Runs(Generic[T]):
     def __init__(self, hub: TailHub, space: Space) -> None:
         self._hub = hub
         self._space = space
-        self._runs: LruCache[tuple[Revision, Hashable], Run[T]] = LruCache(RUNS_BYTES_MAX)
+        self._runs: LruCache[tuple[Revision, Hashable], Run[T]] = LruCache(RUNS_BYTES_MAX, self._forget)
+        self._large: dict[tuple[Revision, Hashable], Revision] = {}
+        """The last revision of each cached run of ``REUSE_BYTES_MIN`` or more."""
 
     def reuse(self, watch: Watch, content: Hashable) -> Run[T] | None:
         """Return the cached run that ``watch`` needs next, if there is one, and move the watch past it."""
@@ -62,12 +64,20 @@ class Runs(Generic[T]):
         assert first is not None
         if not self._hub.is_within(first, REUSE_BYTES_MIN):
             boundaries = [
-                Revision(start - 1) if start > first else run.last
-                for (start, run_content), run in self._runs.items()
-                if run.size >= REUSE_BYTES_MIN and run.last >= first and run_content == content
+                Revision(start - 1) if start > first else last
+                for (start, run_content), last in self._large.items()
+                if last >= first and run_content == content
             ]
             until = min(boundaries, default=None)
         return self._hub.take(watch, min(bytes_max, RUN_BYTES), until=until, searches=searches)
 
     def put(self, first: Revision, content: Hashable, run: Run[T]) -> None:
-        self._runs.put((first, content), run, max(run.size, RUNS_BYTES_MAX // RUNS_MAX))
+        name = first, content
+        if run.size >= REUSE_BYTES_MIN:
+            self._large[name] = run.last
+        elif self._large:
+            self._forget(name)
+        self._runs.put(name, run, max(run.size, RUNS_BYTES_MAX // RUNS_MAX))
+
+    def _forget(self, name: tuple[Revision, Hashable]) -> None:
+        self._large.pop(name, None)

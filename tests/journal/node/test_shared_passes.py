@@ -154,6 +154,7 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (log_index, "LEAD_BYTES_MAX", [0, 10**6]),
         (events, "ENCODED_BYTES_MAX", [0, 3000, 10**6]),
         (events, "MESSAGE_BYTES", [1, 10**6]),
+        (events, "PAUSE_WORK", [1, 32]),
     ):
         monkeypatch.setattr(module, name, rng.choice(values))
     journal, readers = Journal(rng.choice([0, 2000, 10**6])), []
@@ -194,7 +195,7 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
     for reader in readers:
         reader.check([], journal.space.revision)
     assert not journal.hub._lagging
-    stretches = sorted(stretch[:2] for _first, stretch in journal.hub._index._stretches.items())
+    stretches = [journal.hub._index._stretches.get(first)[:2] for first in journal.hub._index._firsts]
     assert all(earlier[1] < later[0] for earlier, later in pairwise(stretches))
 
 
@@ -299,3 +300,14 @@ def test_old_versions_are_looked_up_once_for_each_key_and_events_are_built_once(
             count += sum(len(each.events) for each in journal.events.responses(spec, cursor, chunk) if each)
         assert count == 6 * lead
     assert get.call_count == 2
+
+
+@pytest.mark.parametrize(("value_bytes", "pauses"), [(0, 320 // events.PAUSE_WORK - 1), (70_000, 319)])
+def test_building_events_pauses_by_the_work_done_and_trims_the_record_cache(monkeypatch, value_bytes, pauses):
+    journal = Journal()
+    for slot in range(32):
+        journal.offer(Offer(tuple(Put(b"etcd/%d/%d" % (slot, key), bytes(value_bytes)) for key in range(10))))
+    spec = WatchSpec(keys.ALL, 1, puts=True, deletes=True, prev_kv=False, fragment=False)
+    chunk = journal.hub.read(0, 10**9)
+    monkeypatch.setattr(journal.space.versions, "trim", trim := Mock())
+    assert [*journal.events.responses(spec, Cursor(), chunk)].count(None) == trim.call_count == pauses

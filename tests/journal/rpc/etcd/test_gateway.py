@@ -7,13 +7,14 @@ import json
 import socket
 from dataclasses import replace
 from random import Random
+from unittest.mock import Mock
 
 import httpx
 import pytest
 from google.protobuf import json_format
 
 from journal.rpc.call import CallFailed
-from journal.rpc.etcd import gateway
+from journal.rpc.etcd import gateway, ranges, view
 from journal.rpc.etcd.api import METHODS
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.util.endpoints import host_port
@@ -153,6 +154,24 @@ def test_large_read_gets_429_while_unread_responses_fill_the_buffer_limit(node):
         assert http.post("/v3/kv/range", json={"key": "YQ=="}).status_code == 200
         idle.close()
         assert len(until(lambda: http.post("/v3/kv/range", content=body).json().get("kvs"))) == 7
+
+
+@pytest.mark.parametrize("fields", [{}, {"limit": 25}, {"sort_order": "DESCEND"}, {"min_mod_revision": 2}])
+@on_a_node
+def test_long_list_is_encoded_and_converted_to_json_a_part_at_a_time(node, monkeypatch, fields):
+    for numbers in (range(30), range(10, 20)):
+        node.etcd(txn(success=[pb.PutRequest(key=b"a%02d" % number, value=b"v") for number in numbers]))
+    request = pb.RangeRequest(key=b"a", range_end=b"b", **fields)
+    whole = node.etcd(request)
+    monkeypatch.setattr(ranges, "LONG_BYTES", 200)
+    monkeypatch.setattr(ranges, "STEP_KEYS", 3)
+    monkeypatch.setattr(view, "PAGE_KEYS", 3)
+    monkeypatch.setattr(gateway, "_to_json", to_json := Mock(wraps=gateway._to_json))
+    assert node.etcd(request) == whole
+    with http_of(node) as http:
+        listed = http.post("/v3/kv/range", json=json_format.MessageToDict(request)).json()
+    assert listed == json_format.MessageToDict(whole, preserving_proto_field_name=True)
+    assert max(len(call.args[0].kvs) for call in to_json.call_args_list) <= 6
 
 
 @on_a_node
