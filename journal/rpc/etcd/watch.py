@@ -2,8 +2,8 @@
 
 One task serves all watches of a stream, so ``created`` precedes a watch's events, and progress never
 overtakes them. Reading events gets a bounded share of the event loop's time; lagging watches have a separate
-share (``server.shares``), and waiting for it does not delay the stream's other watches. The one that is
-furthest behind goes first, so that they join up and share one pass over the log.
+share (``server.shares``), and waiting for it, or for the send budget, does not delay the stream's other
+watches. The one that is furthest behind goes first, so that they join up and share one pass over the log.
 """
 
 from __future__ import annotations
@@ -98,6 +98,8 @@ class _Stream:
         """A heap of the next revision and the id of each of them, except the one that is being read."""
         self._catch_up_read: tuple[int, asyncio.Future[_Events]] | None = None
         """The id of that watch, and the pending read of its events."""
+        self._unfunded: dict[int, asyncio.Future[None]] = {}
+        """Watches that wait for the send budget, each with its request."""
         self._next_id = 0
         self._owes_progress = False
         self._ticks = self._leaderless_ticks = 0
@@ -123,8 +125,7 @@ class _Stream:
                     await self._tick()
                 if (
                     self._owes_progress
-                    and not self._behind
-                    and not self._catching_up
+                    and not (self._behind or self._catching_up or self._unfunded)
                     and all(map(self._has_reached_start, self._watchers.values()))
                 ):
                     self._owes_progress = False
@@ -203,8 +204,10 @@ class _Stream:
         await self._send(pb.WatchResponse(watch_id=watch_id, canceled=True, **why))
 
     def _remove(self, watch_id: int) -> None:
-        self._hub.unwatch(self._watchers.pop(watch_id).watch)
+        self._hub.unwatch(watch := self._watchers.pop(watch_id).watch)
         self._behind.pop(watch_id, None)
+        self._unfunded.pop(watch_id, None)
+        self._release_budget(watch)
         if self._catch_up_read is not None and self._catch_up_read[0] == watch_id:
             self._catch_up_read[1].cancel()
             self._catch_up_read = None
@@ -227,9 +230,9 @@ class _Stream:
         if self._catch_up_read is not None and self._catch_up_read[1].done():
             watch_id = self._catch_up_read[0]
             self._catching_up.remove(watch_id)
-            sending = self._send_events(watch_id, shares.catch_up, self._catch_up_read[1])
-            self._catch_up_read = None  # the only other reference to the events, which may have to be dropped
-            await sending
+            reading, self._catch_up_read = self._catch_up_read[1], None
+            await self._send_events(watch_id, shares.catch_up, reading)
+            del reading  # the stream may stall below, and should not hold these events
         if self._behind:
             del self._behind[watch_id := next(iter(self._behind))]
             if (first := self._watchers[watch_id].watch.first) is not None:
@@ -278,37 +281,50 @@ class _Stream:
     async def _send_events(self, watch_id: int, share: Share, reading: asyncio.Future[_Events]) -> None:
         """Send the events that ``reading`` yields; cancel the watch if they are compacted or too large."""
         watcher, budget = self._watchers[watch_id], self._edge.send_budgets[share]
-        connection = self._conversation.caller.address
+        watch, connection = watcher.watch, self._conversation.caller.address
         is_mid_revision = False
         try:
             response, rest = await reading
-            del reading
             while response is not None or rest is not None:
                 if response is not None:
-                    if not budget.admit(self, response.size):
-                        granted = budget.wait(self, connection, response.size)
+                    if not budget.admit(watch, connection, response.size):
+                        self._release_budget(watch)  # it may have a share from before it fell behind
+                        granted = budget.wait(watch, connection, response.size)
                         if not is_mid_revision:
-                            # Thousands of watches may wait here, and must not each hold their events.
-                            self._hub.rewind(watcher.watch, response.first)
-                            response = rest = None
-                            await granted
-                            reread = partial(self._read_chunk, watcher, share)
-                            response, rest = await share.submit_first(reread)
-                            continue
-                        await granted
+                            self._set_aside(watch_id, response.first, granted)
+                            return
+                        await granted  # clients expect no other response between fragments
                     watcher.is_idle, is_mid_revision = False, response.fragment
                     await self._conversation.write(self._encode(watch_id, response))
-                    budget.release(self, connection)
                 if rest is None:
                     break
+                if not is_mid_revision:
+                    self._release_budget(watch)
                 response, rest = await share.submit_first(partial(self._continue, rest, share))
-            watcher.watch.delivered()
+            self._release_budget(watch)
+            watch.delivered()
         except RevisionCompacted:
             await self._cancel(watch_id, compact_revision=self._backend.node.space.compacted + 1)
         except CallFailed as failure:
             await self._cancel(watch_id, cancel_reason=failure.text)
-        finally:
-            budget.release(self, connection)
+
+    def _set_aside(self, watch_id: int, first: Revision, granted: asyncio.Future[None]) -> None:
+        """Make a watch read again from revision ``first`` once ``granted`` is done. Thousands of watches may
+        wait for the send budget, and must not each hold their events."""
+
+        def resume(_granted: object) -> None:
+            if self._unfunded.get(watch_id) is granted:
+                del self._unfunded[watch_id]
+                self._mark_behind(watch_id)
+
+        self._hub.rewind(self._watchers[watch_id].watch, first)
+        self._behind.pop(watch_id, None)
+        self._unfunded[watch_id] = granted
+        granted.add_done_callback(resume)
+
+    def _release_budget(self, watch: Watch) -> None:
+        for budget in self._edge.send_budgets.values():
+            budget.release(watch, self._conversation.caller.address)
 
     def _encode(self, watch_id: int, response: Response) -> bytes:
         head = pb.WatchResponse(watch_id=watch_id, fragment=response.fragment)
@@ -334,6 +350,7 @@ class _Stream:
                 and watcher.is_idle
                 and watch_id not in self._behind
                 and watch_id not in self._catching_up
+                and watch_id not in self._unfunded
                 and self._has_reached_start(watcher)
             ):
                 await self._send(pb.WatchResponse(watch_id=watch_id))

@@ -1,12 +1,16 @@
 """Paces the large messages of all tails and watches of a node, so that they are not all in memory at once.
 
 A reader needs a share of the budget for a large message, and returns it once the transport has taken the
-message. Without one it drops the message and waits, holding only its position. Waiting readers are served
-round-robin by connection, so one client's thousand streams do not queue ahead of another's single one.
+message. Without one it drops the message and waits, holding only its position.
 
 A client that does not read would keep its share forever, so a share expires after ``STALLED_S``. From then on
 the message counts only against ``EdgeLimits.direct_stream_bytes_max``, past which streams are failed. Failing
 a stream frees its memory only seconds later on grpcio; the pace bounds what accumulates meanwhile.
+
+Other clients must not wait for those expiries. So half of the budget is for *lanes*, of which a connection
+has one, and a reader stays in its lane until its message is taken. A connection that has stalled thus draws
+only on the other half, however many streams it has. Readers that wait there are served round-robin by
+connection, and move to their connection's lane when that becomes free.
 """
 
 from __future__ import annotations
@@ -21,38 +25,80 @@ STALLED_S: Final = 1.0
 BUDGET_DIVISOR: Final = 4
 """Each budget is this fraction of ``direct_stream_bytes_max``."""
 
+_Request = tuple[int, asyncio.Future[None]]
+"""The size of a message, and the future that is resolved when its reader has a share."""
+
 
 class SendBudget:
-    """The bytes of the large messages that are being written, at most ``bytes_max`` or a single message."""
+    """The bytes of the large messages that are being written: in each half, at most half of ``bytes_max``
+    or a single message."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, bytes_max: int) -> None:
+        self._loop = loop
+        self._for_lanes, self._for_others = _Pool(loop, bytes_max // 2), _Pool(loop, bytes_max // 2)
+        self._lanes: dict[str, object] = {}  # the reader in each connection's lane
+
+    def admit(self, reader: object, connection: str, size: int) -> bool:
+        """Return whether ``reader`` may send ``size`` bytes now. If not, it must drop them and ``wait``."""
+        if size <= SMALL_BYTES:
+            return True
+        if reader in self._for_others or self._lanes.get(connection, reader) != reader:
+            return self._for_others.admit(reader, size)
+        if is_admitted := self._for_lanes.admit(reader, size):
+            self._lanes[connection] = reader
+        return is_admitted
+
+    def wait(self, reader: object, connection: str, size: int) -> asyncio.Future[None]:
+        """Return a future that is resolved when ``reader`` has a share. ``release`` withdraws the request."""
+        granted: asyncio.Future[None] = self._loop.create_future()
+        pool = self._for_lanes if self._lanes.setdefault(connection, reader) == reader else self._for_others
+        pool.enqueue(reader, connection, (size, granted))
+        return granted
+
+    def release(self, reader: object, connection: str) -> None:
+        """Return the share of ``reader``, if it has one or waits for one."""
+        if self._lanes.get(connection) != reader:
+            self._for_others.release(reader, connection)
+            return
+        del self._lanes[connection]
+        self._for_lanes.release(reader, connection)
+        if (following := self._for_others.first_waiting(connection)) is not None:
+            reader, request = following
+            self._for_others.release(reader, connection)
+            self._lanes[connection] = reader
+            self._for_lanes.enqueue(reader, connection, request)
+
+
+class _Pool:
+    """Shares of at most ``bytes_max`` in all, or a single share, and the readers that wait for one."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, bytes_max: int) -> None:
         self._loop = loop
         self._bytes_max = bytes_max
         self._bytes = 0
         self._shares: OrderedDict[object, tuple[int, float]] = OrderedDict()  # size and expiry, oldest first
-        self._waiting: OrderedDict[str, OrderedDict[object, tuple[int, asyncio.Future[None]]]] = OrderedDict()
+        self._waiting: OrderedDict[str, OrderedDict[object, _Request]] = OrderedDict()
         self._timer: asyncio.TimerHandle | None = None
 
+    def __contains__(self, reader: object) -> bool:
+        return reader in self._shares
+
     def admit(self, reader: object, size: int) -> bool:
-        """Return whether ``reader`` may send ``size`` bytes now. If not, it must drop them and ``wait``."""
         if reader in self._shares:
             self._free(reader)
-        elif size <= SMALL_BYTES:
-            return True
         elif self._waiting or not self._fits(size):
             return False
         self._grant(reader, size)
         return True
 
-    def wait(self, reader: object, connection: str, size: int) -> asyncio.Future[None]:
-        """Return a future that is resolved when ``reader`` has a share. ``release`` withdraws the request."""
-        granted: asyncio.Future[None] = self._loop.create_future()
-        self._waiting.setdefault(connection, OrderedDict())[reader] = size, granted
+    def enqueue(self, reader: object, connection: str, request: _Request) -> None:
+        self._waiting.setdefault(connection, OrderedDict())[reader] = request
         self._serve()
-        return granted
+
+    def first_waiting(self, connection: str) -> tuple[object, _Request] | None:
+        return next(iter(self._waiting[connection].items())) if connection in self._waiting else None
 
     def release(self, reader: object, connection: str) -> None:
-        """Return the share of ``reader``, if it has one or waits for one."""
         if reader in self._shares:
             self._free(reader)
         elif reader in self._waiting.get(connection, ()):

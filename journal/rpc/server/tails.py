@@ -169,7 +169,7 @@ class Tails:
             await self._await_share(reading, partial(self._idle_message, waiter), progress_s, writer)
             read_to, pieces, size = reading.result()
             del reading
-        if not budget.admit(writer, size):
+        if not budget.admit(writer, writer.caller.address, size):
             del pieces
             edge.node.tails.rewind(watch, first)
             granted = budget.wait(writer, writer.caller.address, size)
@@ -244,7 +244,7 @@ class Tails:
                 reading = share.submit(revision, scan)
                 await self._await_share(reading, empty, progress_s, writer)
                 page, following = reading.result()
-                if not budget.admit(writer, size := page.ByteSize()):
+                if not budget.admit(writer, connection, size := page.ByteSize()):
                     del reading, page
                     await self._await_share(budget.wait(writer, connection, size), empty, progress_s, writer)
                     continue

@@ -6,6 +6,7 @@ import asyncio
 import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from itertools import islice
 from unittest.mock import Mock
 
 import grpc
@@ -240,6 +241,39 @@ def test_lagging_watch_reports_no_progress_and_does_not_delay_other_watches_on_i
         catch_up.release()
         missed = next(response for response in stream if response.watch_id != 1)
         assert [event.kv.mod_revision for event in missed.events] == revisions
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.usefixtures("quick_ticks")
+@on_a_node
+def test_watch_that_waits_for_the_send_budget_reports_no_progress_and_delays_no_other(
+    node, monkeypatch, is_cancelled
+):
+    monkeypatch.setattr(send_budget, "STALLED_S", 600)
+    monkeypatch.setattr(shares, "CURRENT_BYTES_MAX", 0)
+    edge = node.here.server.edge
+    budget = edge.send_budgets[edge.shares.catch_up]
+    assert budget.admit("stalled", "other", 2**30)
+    node.etcd.put(b"large", bytes(100_000))
+    for key in (b"small", b"other"):
+        node.etcd.put(key)
+    with node.etcd.watch(key=b"large", start_revision=1, progress_notify=True) as stream:
+        until(lambda: len(budget._lanes) == 2)
+        stream.send(PROGRESS)
+        stream.send(pb.WatchRequest(create_request={"key": b"small", "start_revision": 1}))
+        stream.send(pb.WatchRequest(create_request={"key": b"idle", "progress_notify": True}))
+        responses = [next(stream) for _ in range(7)]
+        while not any(response.events for response in responses):
+            responses.append(next(stream))
+        assert [each.watch_id for each in responses if each.watch_id != 2] == [0, 1, 1]
+        if is_cancelled:
+            stream.send(pb.WatchRequest(cancel_request={"watch_id": 0}))
+        else:
+            edge.loop.call_soon_threadsafe(budget.release, "stalled", "other")
+        last, progress = islice((response for response in stream if response.watch_id != 2), 2)
+        assert (last.canceled, keys_of(last)) == (is_cancelled, [] if is_cancelled else [b"large"])
+        assert progress.watch_id == -1
+        assert budget._lanes.keys() <= {"other"}
 
 
 @on_a_node

@@ -11,28 +11,30 @@ MB = 2**20
 
 
 def full_budget():
-    budget = SendBudget(asyncio.get_running_loop(), 2 * MB)
-    assert [budget.admit(reader, MB) for reader in "abc"] == [True, True, False]
+    """Return a budget whose lanes are full, of the readers and connections "a" and "b"."""
+    budget = SendBudget(asyncio.get_running_loop(), 4 * MB)
+    assert [budget.admit(name, name, MB) for name in "abc"] == [True, True, False]
     return budget
 
 
 @on_virtual_time
 async def test_only_large_messages_wait_and_one_over_the_budget_is_sent_alone(_shares, _clock):
     budget = full_budget()
-    assert budget.admit("small", SMALL_BYTES)
-    granted = budget.wait("huge", "", 3 * MB)
-    budget.release("a", "")
+    assert budget.admit("small", "c", SMALL_BYTES)
+    granted = budget.wait("huge", "c", 3 * MB)
+    budget.release("a", "a")
     assert not granted.done()
-    assert not budget.admit("later", MB), "it would fit, but must not overtake"
-    budget.release("b", "")
+    assert not budget.admit("later", "d", MB), "it would fit, but must not overtake"
+    budget.release("b", "b")
     assert granted.done()
-    assert budget.admit("huge", 3 * MB)
+    assert budget.admit("huge", "c", 3 * MB)
 
 
 @on_virtual_time
 async def test_readers_that_never_finish_are_admitted_at_one_budget_per_stall_time(_shares, clock):
     budget = full_budget()
-    await asyncio.gather(*[budget.wait(reader, "", MB) for reader in range(10)])
+    assert [budget.admit(reader, "a", MB) for reader in "xyz"] == [True, True, False]
+    await asyncio.gather(*[budget.wait(reader, f"{reader // 2}", MB) for reader in range(20)])
     assert clock.now == 5 * STALLED_S
 
 
@@ -40,16 +42,32 @@ async def test_readers_that_never_finish_are_admitted_at_one_budget_per_stall_ti
 async def test_one_connections_many_streams_do_not_queue_ahead_of_another_connection(_shares, clock):
     budget = full_budget()
     for reader in range(500):
-        budget.wait(reader, "many", MB)
-    await budget.wait("single", "other", MB)
+        budget.wait(reader, "a", MB)
+    await budget.wait("single", "b", MB)
     assert clock.now == STALLED_S
+
+
+@on_virtual_time
+async def test_connection_that_reads_never_waits_for_those_that_have_stalled(_shares, clock):
+    async def send(reader):
+        if not budget.admit(reader, "reads", MB):
+            await budget.wait(reader, "reads", MB)
+        await asyncio.sleep(0)
+        budget.release(reader, "reads")
+
+    budget = full_budget()
+    for reader in range(500):
+        budget.wait(reader, "ab"[reader % 2], MB)
+    await asyncio.sleep(1.5 * STALLED_S)
+    await asyncio.gather(*[send(f"reader {number}") for number in range(10)])
+    assert clock.now == 1.5 * STALLED_S
 
 
 @on_virtual_time
 async def test_reader_that_leaves_while_waiting_takes_no_share(_shares, _clock):
     budget = full_budget()
-    budget.wait("gone", "", MB)
-    granted = budget.wait("next", "", MB)
-    for reader in ("gone", "a"):
-        budget.release(reader, "")
+    budget.wait("gone", "c", MB)
+    granted = budget.wait("next", "d", MB)
+    budget.release("gone", "c")
+    budget.release("a", "a")
     assert granted.done()

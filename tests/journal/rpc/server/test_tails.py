@@ -587,7 +587,8 @@ async def test_tail_that_keeps_up_does_not_wait_for_the_send_budget_of_lagging_o
     monkeypatch.setattr(send_budget, "STALLED_S", 600)
     async with served() as here, here.connection.tail(ZERO, []) as tail:
         edge = here.server.edge
-        assert edge.send_budgets[edge.shares.catch_up].admit("stalled", edge.limits.direct_stream_bytes_max)
+        budget = edge.send_budgets[edge.shares.catch_up]
+        assert budget.admit("stalled", "other", edge.limits.direct_stream_bytes_max)
         assert len(await read_to(tail, await here.put(b"k", bytes(100_000)))) == 1
 
 
