@@ -27,6 +27,8 @@ from journal.security.policy import Caller
 _STATUS_CODES = {code.value[0]: code for code in grpc.StatusCode}
 _FORGET_AFTER_S = 2.2 * CONNECTION_IDLE_MS / 1_000
 """After this long without a call, grpcio has closed the connection: that takes it up to two idle periods."""
+_COPIES = 2
+"""The message of a failed stream counts this often: grpcio has its own copy, and can free neither."""
 
 
 class _GrpcioCall(Call):
@@ -40,7 +42,7 @@ class _GrpcioCall(Call):
         self.output: deque[bytes | tuple[tuple[str, str], ...]] = deque()
         """The response headers and messages. The first is being written."""
         self.unsent_bytes = 0
-        """The size of the streamed messages in ``output``."""
+        """The size of the streamed messages in ``output``, until the call is over."""
         self.has_output = asyncio.Event()
         self.is_taken = asyncio.Event()
         """Set when the handler has consumed the latest message of a streamed request."""
@@ -187,10 +189,10 @@ class GrpcioConnection:
 
     def _release(self, call: _GrpcioCall, item: object) -> None:
         """Stop counting a queued item against the limits."""
-        if isinstance(item, bytes) and call.has_begun:
-            self._count_unsent(call, -min(len(item), call.unsent_bytes))
+        if isinstance(item, bytes) and call.is_over:
+            self.unread_bytes -= len(item) * (_COPIES if call.has_begun else 1)
         elif isinstance(item, bytes):
-            self.unread_bytes -= len(item)
+            self._count_unsent(call, -len(item))
 
     def _count_unsent(self, call: _GrpcioCall, more: int) -> None:
         call.unsent_bytes += more
@@ -271,12 +273,17 @@ class GrpcioConnection:
         call.has_output.set()
         call.wake_handler()
         self.hold(call, -call.held)
+        # grpcio holds on to a message that it is writing, so from now on that counts as an unread reply.
+        unread = _COPIES * call.unsent_bytes
         self._count_unsent(call, -call.unsent_bytes)
+        self.unread_bytes += unread
         if call in self._ordered:
             self._leave_order(call)
             self._loop.call_soon(self._serve_in_order)
         del self._calls[call]
         self._dispatcher.ended(call)
+        if unread and not self._closed_because:
+            self._dispatcher.unread(unread)
 
     # -- the dispatcher's side: the whole connection ----------------------------------------------
 
@@ -293,10 +300,10 @@ class GrpcioConnection:
         pass  # grpcio sends its own pings
 
     def dismiss(self, status: int, why: str, trailers: Trailers = ()) -> None:
+        was_open, self._closed_because = not self._closed_because, self._closed_because or why
         for call in list(self._calls):
             call.abandon(status, why, trailers)
-        if not self._closed_because:
-            self._closed_because = why
+        if was_open:
             self._dispatcher.closed(self)
             self._sockets.close_soon(self.caller.address)
             self._note_if_idle()

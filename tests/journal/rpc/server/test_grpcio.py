@@ -154,6 +154,25 @@ async def test_client_is_disconnected_once_its_unread_tails_exceed_the_limit():
 
 
 @guest
+async def test_messages_of_failed_streams_count_as_unread_until_their_client_is_disconnected(monkeypatch):
+    monkeypatch.setattr(grpcio_connection, "LINGER_S", 600)
+    scan = pb.ScanRequest(range=pb.Range(start=b"k", end=b"l"))
+    async with served(
+        edge=EdgeLimits(direct_stream_bytes_max=150_000, direct_unread_bytes_max=500_000)
+    ) as here:
+        await store_large_value(here)
+        async with client_of(here, SMALL_WINDOW) as client:
+            await client.send(*[call(stream, methods.SCAN_IN_PARTS, scan) for stream in (1, 3, 5)])
+            (connection,) = await eventually(lambda: connections_of(here.server))
+            await eventually(lambda: here.node.counters.limits_hit["direct_stream_bytes_max"] == 2)
+            assert here.server.edge.unsent_bytes() > 500_000
+            await client.send(call(7, methods.SCAN_IN_PARTS, scan))
+            await until_closed(client)
+            await until_released(here, connection)
+        assert here.node.counters.limits_hit["direct_unread_bytes_max"] == 1
+
+
+@guest
 async def test_server_reads_only_one_request_ahead_of_a_streams_handler():
     request = message(submission(bytes(1_000)).SerializeToString())
     async with served_fake(edge=EdgeLimits(stream_requests_max=2)) as (node, here), client_of(here) as client:
