@@ -166,6 +166,8 @@ class _Stream:
             await self._cancel(request.cancel_request.watch_id)
 
     async def _create(self, request: pb.WatchCreateRequest) -> None:
+        if self._backend.node.is_fold_deferred:  # or "now" would be before writes that this node has learned
+            await self._backend.current(linearizable=False)
         view = self._backend.view()
         spec = WatchSpec.of(request, view.revision)
         if why := self._refusal(request):

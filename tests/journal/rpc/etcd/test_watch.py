@@ -84,6 +84,24 @@ def test_watch_from_a_future_revision_reports_no_earlier_progress(node):
 
 
 @on_a_node
+def test_watch_from_now_starts_after_the_writes_whose_fold_the_node_had_deferred(node, monkeypatch):
+    def fold_first(reply, **_options):
+        monkeypatch.undo()
+        journal.submit(batch(Offer((Put(b"etcd/a", b"before"),))), lambda verdicts: reply(*verdicts))
+
+    journal = node.here.node
+    with node.etcd.watch(key=b"other") as stream:
+        assert next(stream).created
+        monkeypatch.setattr(type(journal), "is_fold_deferred", property(bool, lambda *_: None), raising=False)
+        monkeypatch.setattr(journal, "read_barrier", fold_first)
+        stream.send(pb.WatchRequest(create_request={"key": b"a"}))
+        created = next(stream)
+        assert created.header.revision == 2
+        node.etcd.put(b"a", b"after")
+        assert [event.kv.value for event in next(stream).events] == [b"after"]
+
+
+@on_a_node
 def test_watch_ids_are_assigned_and_duplicate_or_excess_watches_are_refused(node, monkeypatch):
     monkeypatch.setattr(watch, "WATCHES_MAX", 3)
     with node.etcd.watch(key=b"a", watch_id=1) as stream:
