@@ -148,6 +148,7 @@ class Admission:
         self._inflight: dict[Slot, Proposal] = {}
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[_Part]] = {}
+        self._worthwhile: set[int] = set()  # the cache of ``count_tombstones``
         self._is_held = False
         """True while the first queued offer must wait for an in-flight entry to be folded."""
         self.failed: deque[tuple[Submission, JournalError]] = deque()
@@ -386,7 +387,8 @@ class Admission:
     ) -> Steps[Footprint]:
         footprint = yield from measure(offer, self._space, pending, own, self._limits)
         if submission.may_rewrite and not footprint.exceeds:
-            footprint.needs_rewrite, footprint.work = yield from count_tombstones(offer, self._space)
+            counting = count_tombstones(offer, self._space, self._worthwhile)
+            footprint.needs_rewrite, footprint.work = yield from counting
         return footprint
 
     def _pending(self, proposal: Proposal, key: bytes) -> Iterator[Growth]:

@@ -38,6 +38,8 @@ from journal.space.work import OPERATION, Steps
 TOMBSTONES_MIN: Final = 256
 """An offer is rewritten if the fold would visit this many tombstones for it."""
 
+WORTHWHILE_MAX: Final = 4_096
+"""The offers for which the leader remembers that it has counted that many."""
 TOMBSTONES_READ_MAX: Final = 2_000_000
 """The tombstones that the leader reads for an old condition, where the index cannot skip them. Seconds."""
 DELETES_WORK_MAX: Final = 1_000_000
@@ -55,8 +57,12 @@ RawOffer = tuple[Any, ...]
 Ranges = Sequence[Sequence[bytes]]
 
 
-def count_tombstones(offer: RawOffer, space: Space) -> Steps[tuple[bool, int]]:
-    """Return (whether a raw offer is worth rewriting, the work of finding out)."""
+def count_tombstones(offer: RawOffer, space: Space, worthwhile: set[int]) -> Steps[tuple[bool, int]]:
+    """Return (whether a raw offer is worth rewriting, the work of finding out).
+
+    Counting costs more than the rewrite of an empty range. So ``worthwhile`` caches hashes of the ranges that
+    had enough tombstones, until the next compaction. An outdated entry costs only a needless rewrite.
+    """
     ranges = [mutation[1:] for mutation in offer[6] if mutation[0] == DELETE_RANGE]
     # Entries that are in flight may yet push ``at`` out of the older half of a full index of recent keys.
     floor = space.conditions.recent_floor
@@ -64,9 +70,14 @@ def count_tombstones(offer: RawOffer, space: Space) -> Steps[tuple[bool, int]]:
         ranges += offer[4]
     if not ranges:
         return False, 0
-    has_many, work = yield from _bounded(
-        _has_tombstones(ranges, space, TOMBSTONES_MIN), FOLD_SCAN_RECORDS_MAX
-    )
+    if (digest := hash((space.compacted, *ranges))) in worthwhile:
+        return True, 0
+    steps = _has_tombstones(ranges, space, TOMBSTONES_MIN)
+    has_many, work = yield from _bounded(steps, FOLD_SCAN_RECORDS_MAX)
+    if has_many:
+        if len(worthwhile) >= WORTHWHILE_MAX:
+            worthwhile.clear()
+        worthwhile.add(digest)
     return bool(has_many), work
 
 

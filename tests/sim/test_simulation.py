@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from journal.intake import admission, rewrites
 from tests.harness.sets import in_ci
 from tests.sim import determinism
 from tests.sim.cli import main, replay_command
@@ -52,6 +53,25 @@ def test_offers_succeed_with_two_full_disks_of_five() -> None:
     result = simulate(only_full_disks(draw(5)).with_settings(["nodes=5", "storm_s=6", "clients=1"]))
     assert result.ok, result.violations[0]
     assert result.counts["rests"]
+
+
+@pytest.mark.slow
+def test_invariants_hold_while_the_leader_rewrites_offers(monkeypatch: pytest.MonkeyPatch) -> None:
+    def rewritten(offer, space, limits):
+        result = yield from rewrites.rewritten(offer, space, limits)
+        if isinstance(result, tuple) and result != offer:
+            rewritten_parts.add("condition" if result[2] != offer[2] else "delete")
+        return result
+
+    rewritten_parts: set[str] = set()
+    monkeypatch.setattr(admission, "rewritten", rewritten)
+    settings = ["weights=1,0,0,0,4,0,0,1,0,0,0", "recent_bytes=0", "nodes=3", "crash_s=1", "storm_s=3"]
+    for seed in range(1, 200, 7):  # for these, one tombstone is enough (``run._format``)
+        result = simulate(draw(seed).with_settings(settings))
+        assert result.ok, failure(result, replay=replay_command(result.options, settings))
+        if rewritten_parts == {"condition", "delete"}:
+            return
+    pytest.fail(f"expected rewritten conditions and deletes, got {rewritten_parts}")
 
 
 EVERYTHING = (

@@ -38,6 +38,7 @@ from journal.paxos.messages import HeartbeatReply
 from journal.rpc.peers import codec
 from journal.space.attempt import Attempt
 from journal.space.versions import Versions
+from journal.space.work import run_to_completion
 from journal.types import Ballot, NodeId, Revision, Slot
 from tests.journal.node.cluster import running, submit
 from tests.journal.space.test_live import index_all
@@ -161,6 +162,20 @@ def test_rows_visited_do_not_grow_with_the_tombstones(kind: str, monkeypatch: py
             assert leader.decide(offer) == [leader.space.revision]
         assert changed_keys(leader) == ([b"done"] if kind != "delete" else LIVE)
     assert max(visited) < 30
+
+
+def test_tombstones_are_counted_once_until_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rewrites, "WORTHWHILE_MAX", 1)
+    leader, worthwhile = aged(), set[int]()
+
+    def counted(offer: Offer = CLEAR) -> tuple[bool, int]:
+        [raw] = unpack_batch(batch(offer), LIMITS).offers
+        return run_to_completion(rewrites.count_tombstones(raw, leader.space, worthwhile))
+
+    assert counted(Offer((DeleteRange(b"q/", b"r"),)))[1] and counted()[1]
+    assert counted() == (True, 0) and len(worthwhile) == 1
+    leader.world.compact(leader.space.revision)
+    assert not counted()[0]
 
 
 def test_offer_with_few_tombstones_is_proposed_unchanged_and_without_waiting() -> None:
