@@ -111,8 +111,8 @@ class _Part:
     """Size of the values that the offers replace, unless counted in ``work``. None until computed."""
     needs_rewrite: bool = False
     """True if the part is one offer whose ranges hold many tombstones (``rewrites``)."""
-    rewriting: tuple[Slot, Steps[RawOffer | Rejected]] | None = None
-    """The unfinished rewrite, and the last folded slot when it began."""
+    rewriting: tuple[Revision, Steps[RawOffer | Rejected]] | None = None
+    """The unfinished rewrite, and the revision that it is valid for."""
 
 
 @dataclass(slots=True)
@@ -304,10 +304,10 @@ class Admission:
         self._is_held = bool(self._inflight) if slot is None else slot != space.applied + 1
         if self._is_held:
             return None
-        if part.rewriting is None or part.rewriting[0] != space.applied:
+        if part.rewriting is None or part.rewriting[0] != space.revision:
             assert part.indexes is not None
             offer = part.submission.raw.offers[part.indexes[0]]
-            part.rewriting = space.applied, rewritten(offer, space, self._limits)
+            part.rewriting = space.revision, rewritten(offer, space, self._limits)
         return _within(part.rewriting[1], self._limits.entry_work_max)
 
     def _park_repeat(self, part: _Part) -> bool:

@@ -85,8 +85,9 @@ def rewritten(offer: RawOffer, space: Space, limits: Limits) -> Steps[RawOffer |
     """Return an offer that is equivalent to a raw ``offer`` in the present state, maybe itself; or a
     rejection that is permanent.
 
-    No slot may be folded between the steps. The result counts only if ``offer`` then passes the early check,
-    which covers its id, its reads, and a compaction beyond its ``at``.
+    No key may change between the steps. A compaction may come, or frequent ones would starve the rewrite. The
+    result counts only if ``offer`` then passes the early check, which covers its id, its reads, and a
+    compaction beyond its ``at``.
     """
     sequence, label, at, reads, ranges, expect, mutations = offer
     if ranges and space.compacted <= at < space.conditions.recent_floor:
@@ -159,6 +160,8 @@ def _check_ranges(at: int, ranges: Ranges, space: Space) -> Steps[bool | Rejecte
             if deleted is not None and (modified := versions.current(deleted)[MODIFIED]) > at:
                 return Rejected(Reason.RANGE, f"ranges[{index}]", deleted, modified)
             while position is not None:
+                if keys_left <= 0 or tombstones_left <= 0 or at < space.compacted:
+                    return False
                 versions.trim()
                 rows, position = versions.rows(position, end, ROWS_TOGETHER, since=at)
                 for key, record in rows:
@@ -166,8 +169,6 @@ def _check_ranges(at: int, ranges: Ranges, space: Space) -> Steps[bool | Rejecte
                         return Rejected(Reason.RANGE, f"ranges[{index}]", key, record[MODIFIED])
                 live = sum([record[VERSION] > 0 for _key, record in rows])
                 keys_left, tombstones_left = keys_left - live, tombstones_left - (len(rows) - live)
-                if keys_left <= 0 or tombstones_left <= 0:
-                    return False
                 yield 1 + len(rows) * OPERATION
         checked.add(*bounds)
     return True
@@ -214,6 +215,8 @@ def _with_same_verdict(
     rejected = yield from Attempt(space, space.revision + 1).apply(replaced)
     if rejected is None:
         return replaced
+    if rejected.field == "FOLD_SCAN_RECORDS_MAX":
+        return mutations  # after a compaction the offer may succeed, so it must keep its effect
     origins = [index for index, group in enumerate(groups) for _mutation in group]
     origin = origins[int(rejected.where.removeprefix("mutations[").removesuffix("]"))]
     blamed = (DELETE, rejected.key)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import count
 from typing import Any
 
 import msgpack
@@ -20,6 +21,8 @@ from journal.intake.gate import unpack_batch
 from journal.limits import Limits
 from journal.node.requests.duplicates import compared
 from journal.offers import (
+    DELETE,
+    DELETE_RANGE,
     Adjust,
     Delete,
     DeleteRange,
@@ -106,9 +109,9 @@ class Leader:
         return unpack_offers(self.world.entries[-1])[1][0][3][0]
 
 
-def come_and_go(count: int) -> list[Offer]:
-    keys = [b"q/m%05d" % number for number in range(count)]
-    groups = [keys[first : first + 200] for first in range(0, count, 200)]
+def come_and_go(tombstones: int) -> list[Offer]:
+    keys = [b"q/m%05d" % number for number in range(tombstones)]
+    groups = [keys[first : first + 200] for first in range(0, tombstones, 200)]
     return [
         Offer(tuple(Put(key, b"") if is_put else Delete(key) for key in group))
         for group in groups
@@ -332,6 +335,39 @@ def test_range_delete_of_more_keys_than_an_offer_may_name_is_rewritten_and_folde
     assert len(list(steps)) > 10
     leader.fold()
     assert changed_keys(leader) == sorted([*LIVE, *live])
+
+
+def test_range_deletes_of_one_offer_share_the_single_deletes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rewrites, "DELETES_MAX", 1)
+    leader, second = aged(200), DeleteRange(b"q/m00100", b"q0")
+    leader.decide(Offer((DeleteRange(b"q/", second.start), second)))
+    assert leader.last_logged()[6] == ((DELETE, b"q/a"), (DELETE_RANGE, second.start, second.end))
+
+
+def test_compaction_during_a_rewrite_neither_restarts_it_nor_changes_the_effect(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(rewrites, "DELETES_MAX", 3)
+    live = [b"q/a", b"q/b", b"q/m00019-", b"q/y", b"q/z"]
+    offer = Offer((DeleteRange(b"q/", b"q/m00020"), DeleteRange(b"q/m00020", b"q0")))
+    for turns in count():
+        leader = aged(live=live, limits=Limits(entry_work_max=100))
+        verdicts = leader.submit(offer)
+        for _ in range(turns):
+            leader.turn()
+        if leader.in_flight:
+            break
+        rewriting = leader.admission._queue[0].rewriting
+        leader.world.compact(leader.space.revision)
+        part = leader.admission._queue[0]
+        leader.fold()
+        assert verdicts == [leader.space.revision] and changed_keys(leader) == live
+        assert rewriting in (None, part.rewriting)
+
+
+def test_old_condition_on_too_many_live_keys_is_left_to_the_fold() -> None:
+    leader = aged(200, live=[b"q/n%03d" % number for number in range(600)])
+    assert is_over_scan_limit(leader.decide(grow_old(leader, leader.space.revision)))
 
 
 def test_only_the_range_deletes_with_tombstones_use_up_the_single_deletes(
