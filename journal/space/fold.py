@@ -321,7 +321,7 @@ class Space:
         if view is not self:
             yield len(body) // (8 * VALUE_BYTES)
         if changed:
-            yield from self.versions.live.fold(changed, before)
+            yield from self.versions.live.fold(changed, superseded, before)
         floor = self.slots.floor(self._log_reach_bytes)
         changes = SlotChanges(slot, revision, changed, superseded, outcome)
         yield from self.versions.commit(

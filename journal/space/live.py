@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -31,7 +31,7 @@ from journal.errors import RecordDamaged
 from journal.space import spans
 from journal.space.range_set import between
 from journal.space.recent import RecentKeys
-from journal.space.record import CREATED, PAYLOAD, Stored
+from journal.space.record import CREATED, PAYLOAD, Stored, Superseded
 from journal.space.spans import Header, Row, Span
 from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
@@ -52,6 +52,8 @@ REINDEX_BYTES_MAX: Final = 4 * 1024 * 1024
 """The records (``REINDEX_ROWS_MAX``), and their bytes, that one step of reindexing reads."""
 REINDEX_ROWS_PER_DELETION: Final = 4
 """A slot reindexes this many records for each key that it deletes, to keep up with any load."""
+WEIGHTS_MAX: Final = 65_536
+"""The large deleted values that are remembered until their spans are reindexed."""
 SORTED_TOGETHER: Final = 16 * ROWS_TOGETHER
 """Changed keys that one step of a fold sorts into created, deleted and overwritten ones."""
 
@@ -76,6 +78,8 @@ class LiveKeys:
         self._to_reindex: OrderedDict[Span, None] = OrderedDict()
         self._folding: list[bytes] = []
         """The keys that a half-folded slot creates or deletes, sorted. Reads must still see the latter."""
+        self._weights: dict[bytes, int] = {}
+        """For keys in unlisted spans, what their deleted values added to ``Span.dead``."""
         self._changes = 0
         """The keys changed so far, the unit of ``REPLAY_KEYS_MAX``."""
         self._unsaved: OrderedDict[Span, tuple[int, int]] = OrderedDict()
@@ -132,6 +136,11 @@ class LiveKeys:
                     return key
         return None
 
+    def deletions_between(self, first: bytes, last: bytes) -> int:
+        """Return an upper estimate of the deletions that an iterator passes from one key to another."""
+        low, high = bisect_right(self._starts, first) - 1, bisect_right(self._starts, last)
+        return sum([span.dead for span in self._spans[low:high]])
+
     def listed(self) -> Iterator[bytes]:
         """Yield the listed keys, as of about the time of the call."""
         for span in self._spans.copy():
@@ -139,11 +148,14 @@ class LiveKeys:
 
     # -- changes --------------------------------------------------------------------
 
-    def fold(self, changed: dict[bytes, Stored], before: int) -> Steps[None]:
+    def fold(
+        self, changed: dict[bytes, Stored], superseded: Sequence[Superseded], before: int
+    ) -> Steps[None]:
         """Note the new records of a slot that starts after revision ``before``. Until ``folded`` is called,
         reads may still ask about the state before the slot."""
         keys: list[bytes] = []  # created or deleted; a tombstone's ``CREATED`` is 0
         deleted: list[bytes] = []
+        weights: dict[bytes, int] = {}
         items = iter(changed.items())
         for index in range(0, len(changed), SORTED_TOGETHER):
             if index:
@@ -153,6 +165,12 @@ class LiveKeys:
             ]
             keys += more
             deleted += [key for key in more if spans.follows_deletion(changed[key])]
+        for index in range(0, len(superseded) if deleted else 0, SORTED_TOGETHER):
+            if index:
+                yield ROWS_TOGETHER
+            for key, _end, record in superseded[index : index + SORTED_TOGETHER]:
+                if len(record[PAYLOAD]) >= spans.DELETION_BYTES and spans.follows_deletion(changed[key]):
+                    weights[key] = weights.get(key, 0) + len(record[PAYLOAD]) // spans.DELETION_BYTES
         rows_left = REINDEX_ROWS_PER_DELETION * len(deleted)
         while rows_left > 0 and self._to_reindex:
             rows = self.reindex(max(rows_left, 2 * spans.SPAN_KEYS))
@@ -162,7 +180,7 @@ class LiveKeys:
         for index in range(0, len(keys), ROWS_TOGETHER):
             if index:
                 yield ROWS_TOGETHER
-            self._update(keys[index : index + ROWS_TOGETHER], changed, before)
+            self._update(keys[index : index + ROWS_TOGETHER], changed, weights, before)
 
     def folded(self, revision: int, keys: int, entry_bytes: int) -> list[Write]:
         """Return the writes to store with the slot that was just folded, and that changed ``keys`` keys."""
@@ -171,14 +189,19 @@ class LiveKeys:
             self._changes += keys + entry_bytes // REPLAY_KEY_BYTES
         return self.writes(revision)
 
-    def _update(self, keys: list[bytes], records: dict[bytes, Stored], before: int) -> None:
-        """Update the spans with the ``records`` of the sorted ``keys``, which changed after ``before``."""
+    def _update(
+        self, keys: list[bytes], records: dict[bytes, Stored], weights: dict[bytes, int], before: int
+    ) -> None:
+        """Update the spans with the ``records`` of the sorted ``keys``, which changed after ``before``.
+        ``weights``: for some keys, the further deletions that their large deleted values count as."""
         first = 0
         while first < len(keys):
             index = bisect_right(self._starts, keys[first]) - 1
             span = self._spans[index]
             last = bisect_left(keys, span.end, first) if span.end else len(keys)
             dead, growth = span.dead, span.update([(key, records[key]) for key in keys[first:last]])
+            for key in filter(weights.__contains__, keys[first:last]) if weights else ():
+                self._weigh(span, key, weights[key])
             first = last
             if span.keys is None and span.dead == dead:
                 continue
@@ -190,6 +213,13 @@ class LiveKeys:
                     self._to_reindex[span] = None
             elif not spans.SPAN_KEYS // 2 < len(span.keys) <= 2 * spans.SPAN_KEYS:
                 self._reshape(index, spans.divided(span, may_list=self._listed_bytes < LISTED_BYTES_MAX))
+
+    def _weigh(self, span: Span, key: bytes, weight: int) -> None:
+        span.dead += weight
+        if span.keys is None:
+            if len(self._weights) >= WEIGHTS_MAX:
+                self._weights.clear()
+            self._weights[key] = self._weights.get(key, 0) + weight
 
     # -- reindexing ----------------------------------------------------------------
 
@@ -210,7 +240,8 @@ class LiveKeys:
                 break
             rows.append(row)
             size += len(row[1][PAYLOAD])
-        pieces = spans.reindexed(span, rows, end, may_list=self._listed_bytes < LISTED_BYTES_MAX)
+        weights = {key: self._weights.pop(key) for key, _record in rows if key in self._weights}
+        pieces = spans.reindexed(span, rows, end, weights, may_list=self._listed_bytes < LISTED_BYTES_MAX)
         records = dict(rows)
         for key in (key for piece in pieces for key in piece.keys or ()):
             self._cache(key, records[key])
@@ -307,7 +338,7 @@ class LiveKeys:
 
     def catch_up(self, records: dict[bytes, Stored]) -> None:
         """Note the current records of the keys that changed after the revision that ``restore`` returned."""
-        self._update(sorted(records), records, self._checkpoint[1])
+        self._update(sorted(records), records, {}, self._checkpoint[1])
         self._changes += len(records)
 
     def discard(self, stored_keys: list[bytes]) -> None:

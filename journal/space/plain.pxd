@@ -103,6 +103,19 @@ cdef inline int append_row(
     return 0
 
 
+cdef inline Py_ssize_t append_record(
+    bytes key, tuple record, bint keys_only, list keys, bytearray numbers, list values
+) except -1:
+    """As ``journal.space.record.append_record``."""
+    cdef bytes payload = record[PAYLOAD]
+    cdef Py_ssize_t used = len(numbers), head = 32 + 8 * bits(record[ORDINAL]), size = len(payload) - head
+    keys.append(key)
+    PyByteArray_Resize(numbers, used + 32)
+    memcpy(PyByteArray_AS_STRING(numbers) + used, PyBytes_AS_STRING(payload), 32)
+    values.append(PyBytes_FromStringAndSize(PyBytes_AS_STRING(payload) + head, 0 if keys_only else size))
+    return len(key) + size
+
+
 @cython.locals(count=Py_ssize_t)
 cpdef Py_ssize_t check(
     tuple offers, Py_ssize_t index, object low, object end, long long value_max, bint is_rising
@@ -139,4 +152,10 @@ cpdef tuple end(
 cpdef tuple scan(
     object records, unsigned long long at, Py_ssize_t keys_max, Py_ssize_t rows_max, long long bytes_max,
     bint keys_only, list keys, bytearray numbers, list values, dict newer
+)
+
+@cython.locals(index=Py_ssize_t, size=Py_ssize_t, records=list, record=tuple, key=bytes)
+cpdef tuple look_up(
+    list listed, object at, long long bytes_max, bint keys_only, dict cache, object load, object step_back,
+    list keys, bytearray numbers, list values
 )

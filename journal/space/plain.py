@@ -30,6 +30,7 @@ if not cython.compiled:
         MODIFIED,
         PAYLOAD,
         VERSION,
+        append_record,
         append_row,
         field_of,
         head_of,
@@ -46,6 +47,7 @@ _KEY_BYTES_MAX: Final = KEY_BYTES_MAX
 _LABEL_CHARS_MAX: Final = LABEL_BYTES_MAX // 4
 """A label of this many characters fits the byte limit even at 4 bytes per character."""
 _INT64_MAX: Final = 2**63 - 1
+_LOOKUPS_TOGETHER: Final = 64
 
 
 def check(offers: tuple[Any, ...], index: int, low: int, end: int, value_max: int, is_rising: bool) -> int:
@@ -242,3 +244,38 @@ def scan(
             page_bytes += len(stored_key) - 1 + size
             keys_max -= 1
     return None, rows, page_bytes, stored_bytes
+
+
+def look_up(
+    listed: list[bytes],
+    at: int,
+    bytes_max: int,
+    keys_only: bool,
+    cache: dict[bytes, Stored],
+    load: Callable[[bytes], Stored],
+    step_back: Callable[[bytes, Stored], Stored | None],
+    keys: list[bytes],
+    numbers: bytearray,
+    values: list[bytes],
+) -> tuple[int, int]:
+    """Append the ``listed`` keys that exist at revision ``at`` to the columns of a page, until their keys and
+    values pass ``bytes_max``. ``step_back`` replaces a newer record, or returns None to end the loop. Returns
+    (the keys examined, the bytes of the keys and values that exist)."""
+    index = size = 0
+    while index < len(listed):
+        # Cached records are scattered in memory. In this short loop, the CPU waits for many at once.
+        records = [cache.get(key) for key in listed[index : index + _LOOKUPS_TOGETHER]]
+        for record in records:
+            if size > bytes_max:
+                return index, size
+            key = listed[index]
+            if record is None:
+                record = load(key)
+            if record[MODIFIED] > at:
+                record = step_back(key, record)
+                if record is None:
+                    return index, size
+            if record[VERSION]:
+                size += append_record(key, record, keys_only, keys, numbers, values)
+            index += 1
+    return index, size

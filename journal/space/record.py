@@ -27,6 +27,9 @@ PAYLOAD: Final = 4
 ORDINAL: Final = 5
 """The record's position among all records of its key, counted from 1 (``versions``)."""
 
+Superseded = tuple[bytes, int, Stored]
+"""(key, the revision that overwrote or deleted the record, the record)."""
+
 HEAD: Final = Struct(">QQQQQ")  # create, modified, version, lease, ordinal
 HEAD_BYTES: Final = HEAD.size
 ABSENT: Final[Stored] = (0, 0, 0, 0, b"", 0)
@@ -79,7 +82,18 @@ def parse(payload: bytes) -> Stored:
     return create, modified, version, lease, payload, ordinal
 
 
-# -- for ``plain.scan``, on records as storage has them; ``plain.pxd`` has copies in C ------------------
+# -- for ``plain.look_up`` and ``plain.scan``; ``plain.pxd`` has copies in C ---------------------------
+
+
+def append_record(
+    key: bytes, record: Stored, keys_only: bool, keys: list[bytes], numbers: bytearray, values: list[bytes]
+) -> int:
+    """Append a live record to the columns of a page; return the bytes of its key and value."""
+    value = value_of(record)
+    keys.append(key)
+    numbers += record[PAYLOAD][:32]
+    values.append(b"" if keys_only else value)
+    return len(key) + len(value)
 
 
 def value_size(stored_key: bytes, raw: bytes, crc32: Callable[[bytes], int]) -> int:

@@ -13,7 +13,7 @@ from typing import Final
 
 from journal.pages import NUMBERS_BYTES, Page
 from journal.space import plain
-from journal.space.record import MODIFIED, ORDINAL, PAYLOAD, VERSION, Stored, value_of
+from journal.space.record import PAYLOAD, VERSION, Stored, value_of
 from journal.space.versions import Versions
 
 HISTORY_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -54,6 +54,11 @@ def read_page(
         listed, next_part = versions.live.next_part(following, end, at if since is None else since, keys_max)
         if listed is None:
             rows.read(versions, following, next_part or end, at, keys_max, rows_left, limit_bytes)
+        elif versions.is_cheaper_to_iterate(listed):
+            # An iterator runs on to the record after its range, so that must be a live one.
+            rows.read(versions, listed[0], listed[-1], at, keys_max, rows_left, limit_bytes)
+            if rows.following is None:
+                rows.look_up(versions, listed[-1:], at, limit_bytes)
         else:
             rows.look_up(versions, listed, at, limit_bytes)
         following = rows.following or next_part
@@ -135,31 +140,22 @@ class _Rows:
             self.count += key not in newer
 
     def look_up(self, versions: Versions, keys: list[bytes], at: int, bytes_max: int) -> None:
-        """Read ``keys`` from the cache or one by one, until ``bytes_max`` is passed."""
-        cached, load, keys_only = versions.young.get, versions.load, self._keys_only
-        present, heads, values = self.keys, [], self.values
-        size = count = 0
-        for key in keys:
-            if size > bytes_max:
-                self.following = key
-                break
-            record = cached(key) or load(key)
-            if record[MODIFIED] > at:
-                if versions.history_bytes_decoded > self._history_end:
-                    self.following = key
-                    break
-                record = self._step_back(key, record, at)
-            count += 1
-            if record[VERSION]:
-                payload = record[PAYLOAD]
-                value = payload[NUMBERS_BYTES + 8 * record[ORDINAL].bit_count() :]  # as ``value_of``
-                size += len(key) + len(value)
-                present.append(key)
-                heads.append(payload[:NUMBERS_BYTES])
-                values.append(b"" if keys_only else value)
-        self.numbers += b"".join(heads)
-        self.count, self.stored_bytes, self.hit_byte_limit = count, size, size > bytes_max
-        self.size = sum(map(len, present)) if keys_only else size
+        """Add ``keys`` from the cache or one by one, until the batch passes ``bytes_max``."""
+
+        def step_back(key: bytes, record: Stored) -> Stored | None:
+            is_spent = versions.history_bytes_decoded > self._history_end
+            return None if is_spent else self._step_back(key, record, at)
+
+        columns = self.keys, self.numbers, self.values
+        bytes_left, first = bytes_max - self.stored_bytes, len(self.keys)
+        count, size = plain.look_up(
+            keys, at, bytes_left, self._keys_only, versions.young, versions.load, step_back, *columns
+        )
+        self.following = keys[count] if count < len(keys) else None
+        self.count += count
+        self.stored_bytes += size
+        self.size += sum(map(len, self.keys[first:])) if self._keys_only else size
+        self.hit_byte_limit = self.stored_bytes > bytes_max
 
     def _replace(self, key: bytes, record: Stored) -> int:
         """Make ``record`` the version of ``key`` in this batch; return the bytes that it takes there."""

@@ -8,7 +8,7 @@ becomes listed: it holds its live keys, so that reading it needs no iterator.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field
 from heapq import nlargest
@@ -28,9 +28,12 @@ from journal.util.lazy import dataclass
 
 SPAN_KEYS: Final = 256
 """The size of a new span, in records if it is unlisted and in live keys if it is listed."""
-REINDEX_RATIO, LISTED_RATIO = 3, 4
+REINDEX_RATIO, LISTED_RATIO = 4, 5
 """A span is reindexed, and a piece of it listed, if it has fewer live keys than this per deleted one.
 They differ, so that a span that stays unlisted is not reindexed again at the next deletion."""
+DELETION_BYTES: Final = 512
+"""This many bytes of a deleted value count as one more deletion. An iterator passes the value too, until
+LevelDB merges it with its tombstone."""
 DEAD_RANGES_MAX: Final = 8
 """The ranges to which a listed span's record of deleted keys is reduced, once it has four times as many."""
 KEY_OVERHEAD_BYTES: Final = 48
@@ -57,7 +60,7 @@ class Span:
     live: int = 0
     """If unlisted: its live keys when it was last reindexed. Counting creations would slow them down."""
     dead: int = 0
-    """If unlisted: its deletions and re-creations (``follows_deletion``)."""
+    """Its deletions and re-creations (``follows_deletion``), weighed by size. If listed: an upper bound."""
     keys: list[bytes] | None = None
     """If listed: its live keys, sorted."""
     deleted_at: int = 0
@@ -67,7 +70,7 @@ class Span:
 
     @property
     def needs_reindex(self) -> bool:
-        return REINDEX_RATIO * self.dead > self.live
+        return self.keys is None and REINDEX_RATIO * self.dead > self.live
 
     @property
     def size(self) -> int:
@@ -80,12 +83,12 @@ class Span:
             return []
         return [dead for dead in self.dead_ranges if dead[2] > revision and _overlaps(dead, start, end)]
 
-    def update(self, rows: Iterable[Row]) -> int:
+    def update(self, rows: Sequence[Row]) -> int:
         """Note the current records of some of its keys; return the change of ``size``. For a listed span,
         noting a record twice is harmless."""
         keys, dead_ranges, growth = self.keys, self.dead_ranges, 0
+        self.dead += sum([follows_deletion(record) for _key, record in rows])
         if keys is None:
-            self.dead += sum([follows_deletion(record) for _key, record in rows])
             return 0
         for key, record in rows:
             index = bisect_left(keys, key)
@@ -123,8 +126,11 @@ def unindexed(start: bytes, end: bytes) -> Span:
     return Span(start, end, live=0, dead=1)
 
 
-def reindexed(span: Span, rows: Sequence[Row], end: bytes, *, may_list: bool) -> list[Span]:
-    """Return the pieces of an unlisted span up to ``end``, given all its records up to there (``rows``)."""
+def reindexed(
+    span: Span, rows: Sequence[Row], end: bytes, weights: Mapping[bytes, int], *, may_list: bool
+) -> list[Span]:
+    """Return the pieces of an unlisted span up to ``end``, given all its records up to there (``rows``).
+    ``weights``: for some keys, the further deletions that their large deleted values count as."""
     cuts = _cuts([key for key, _record in rows], span.start, end)
     # The count also has what ``rows`` cannot show: keys that were deleted repeatedly, or are compacted.
     counted = span.dead if len(cuts) == 1 and end == span.end else 0
@@ -132,7 +138,7 @@ def reindexed(span: Span, rows: Sequence[Row], end: bytes, *, may_list: bool) ->
     for low, high, part in cuts:
         keys = [key for key, record in rows[part] if record[VERSION]]
         tombstones = [row for row in rows[part] if not row[1][VERSION]]
-        dead = max(counted, len(tombstones))
+        dead = max(counted, len(tombstones) + sum([weights.get(key, 0) for key, _record in rows[part]]))
         if keys and LISTED_RATIO * dead <= len(keys):
             pieces.append(Span(low, high, len(keys), dead))
         elif keys and not may_list:
@@ -140,7 +146,7 @@ def reindexed(span: Span, rows: Sequence[Row], end: bytes, *, may_list: bool) ->
         else:
             deleted_at = max([record[MODIFIED] for _key, record in tombstones], default=0)
             dead_ranges = _reduced([(key, key, record[MODIFIED], key) for key, record in tombstones])
-            pieces.append(Span(low, high, keys=keys, deleted_at=deleted_at, dead_ranges=dead_ranges))
+            pieces.append(Span(low, high, 0, dead, keys, deleted_at, dead_ranges))
     return pieces
 
 
@@ -153,9 +159,7 @@ def divided(span: Span, *, may_list: bool) -> list[Span]:
     for low, high, part in _cuts(keys, span.start, span.end):
         dead_ranges = [dead for dead in span.dead_ranges if _overlaps(dead, low, high)]
         if dead_ranges and may_list:
-            pieces.append(
-                Span(low, high, keys=keys[part], deleted_at=span.deleted_at, dead_ranges=dead_ranges)
-            )
+            pieces.append(Span(low, high, 0, span.dead, keys[part], span.deleted_at, dead_ranges))
         else:
             pieces.append(Span(low, high, len(keys[part])))
     return pieces
@@ -172,6 +176,7 @@ def joined(spans: Sequence[Span]) -> list[Span]:
         result[-1] = Span(
             last.start,
             span.end,
+            dead=last.dead + span.dead,
             keys=last.keys + span.keys,
             deleted_at=max(last.deleted_at, span.deleted_at),
             dead_ranges=_reduced(sorted({*last.dead_ranges, *span.dead_ranges})),

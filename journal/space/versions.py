@@ -53,6 +53,7 @@ from journal.space.record import (
     unpack_trail,
     value_of,
 )
+from journal.space.record import Superseded as Superseded
 from journal.space.spans import LAST_SENTINEL
 from journal.space.unstored import DeferredWrites, UnsettledSlot
 from journal.space.work import ROWS_TOGETHER, Steps
@@ -66,11 +67,12 @@ from journal.versions import Record as Record
 CACHED_PER_SLOT_MAX: Final = 16_384
 """Limit on the new records that an incrementally folded slot copies to the cache, as that cannot pause."""
 WARM_CACHE_DIVISOR: Final = 8
-"""Listed keys are read ahead into at most 1/N of the cache (``Versions.index_step``)."""
+"""Listed keys are read ahead into 1/N of the cache, and further while it is half empty (``index_step``)."""
 WARM_STEP_KEYS: Final = 32
-
-Superseded = tuple[bytes, int, Stored]
-"""(key, the revision that overwrote or deleted the record, the record)."""
+ITERATED_DELETIONS_MAX: Final = 4
+"""Listed keys that are not cached are read with an iterator, up to this many deletions per key."""
+TOMBSTONES_CACHED_MAX: Final = 16_384
+"""The newest tombstones, which stay in the cache. Most deleted keys are never read again."""
 
 
 class SlotChanges:
@@ -152,7 +154,8 @@ class Versions:
         self.unstored = DeferredWrites(late_bytes)
         self.live = LiveKeys(partial(self._rows, extra=()), self._keep, recent or RecentKeys())
         self._cold: Iterator[bytes] | None = None  # the listed keys that ``index_step`` has yet to read
-        self._warm_bytes = 0
+        self._warm_keys = self._warm_bytes = 0
+        self._tombstones: deque[tuple[bytes, int]] = deque()  # each key with the revision that deleted it
         self._flushed_revision = 0
         self._cursor = HISTORY  # compaction has removed all history before it
 
@@ -271,14 +274,26 @@ class Versions:
             self.trim()
         elif self._cold is not None:
             sizes = [len(self.current(key)[PAYLOAD]) for key in islice(self._cold, WARM_STEP_KEYS)]
+            self._warm_keys += len(sizes)
             self._warm_bytes += sum(sizes)
-            if not sizes or self._warm_bytes > self._cache_bytes_max // WARM_CACHE_DIVISOR:
+            warmed = self._share_of_cache(self._warm_keys, self._warm_bytes)
+            used = self._share_of_cache(len(self.young) + len(self._old), self._young_bytes + self._old_bytes)
+            if not sizes or (warmed >= 1 / WARM_CACHE_DIVISOR and used >= 1 / 2):
                 self._cold = None
+
+    def _share_of_cache(self, records: int, size: int) -> float:
+        return max(records / max(1, self._cache_records_max), size / max(1, self._cache_bytes_max))
 
     def _warm_again(self) -> None:
         """Have ``index_step`` read the listed keys, because the cache's young generation is empty."""
-        self._cold = islice(self.live.listed(), self._cache_records_max // WARM_CACHE_DIVISOR)
-        self._warm_bytes = 0
+        self._cold = self.live.listed()
+        self._warm_keys = self._warm_bytes = 0
+
+    def is_cheaper_to_iterate(self, listed: list[bytes]) -> bool:
+        """Return whether an iterator would read the sorted, ``listed`` keys faster than lookups."""
+        if len(listed) < 2 or any(key in self.young or key in self._old for key in _sample(listed)):
+            return False
+        return self.live.deletions_between(listed[0], listed[-1]) <= ITERATED_DELETIONS_MAX * len(listed)
 
     def _keep(self, key: bytes, record: Stored) -> None:
         """Cache the current ``record`` of a key that has just been listed."""
@@ -431,6 +446,8 @@ class Versions:
                 stored_key = HISTORY + NUMBER.pack(end) + key
                 writes.append((stored_key, with_checksum(stored_key, record[PAYLOAD])))
                 changes.older_bytes += size
+                if not changed[key][VERSION]:
+                    self._tombstones.append((key, end))
         return cached_bytes
 
     def _add_to_cache(self, changed: dict[bytes, Stored]) -> int:
@@ -483,6 +500,12 @@ class Versions:
         while self._uncached and self._uncached[0].slot <= slot:
             self._uncached.popleft()
         self.unstored.flushed(slot)
+        tombstones = self._tombstones
+        while len(tombstones) > TOMBSTONES_CACHED_MAX and tombstones[0][1] <= self._flushed_revision:
+            key, revision = tombstones.popleft()
+            record = self.young.get(key) or self._old.get(key)
+            if record and record[MODIFIED] == revision:
+                self._uncache(key)
 
     def outcome(self, slot: Slot) -> bytes | None:
         """Return the fold's packed decisions for ``slot`` if they are still unflushed, else None."""
@@ -565,6 +588,11 @@ def without_history(writes: list[Write], compacted: int) -> tuple[list[Write], i
                 left += len(raw) - CHECKSUM.size
         kept.append((key, raw))
     return kept, left
+
+
+def _sample(keys: list[bytes]) -> list[bytes]:
+    """Return two of ``keys``, but not the first or last, which the end of a page has looked up."""
+    return [keys[len(keys) // 3], keys[len(keys) * 2 // 3]]
 
 
 def _is_overwritten(record: Stored, end: int, present: Stored) -> bool:

@@ -18,6 +18,7 @@ import journal.space.live
 import journal.space.recent
 import journal.space.sessions
 import journal.space.spans
+import journal.space.versions
 from journal.client import ClientConfig, Journal, OfferRejected, OfferUnknown, connect
 from journal.connection import LOCAL, Connection
 from journal.connection_local import LocalConnection
@@ -101,6 +102,7 @@ def _format(options: Options) -> Iterator[None]:
         (journal.intake.rewrites, "TOMBSTONES_MIN", (256, 1, 256, 3, 256, 1, 256)[options.seed % 7]),
         (journal.space.live, "REINDEX_ROWS_MAX", (3, 20, 100)[options.seed % 3]),
         (journal.space.live, "REPLAY_KEYS_MAX", (0, 10, 50, 200, 8_192)[options.seed % 5]),
+        (journal.space.versions, "TOMBSTONES_CACHED_MAX", (0, 16_384, 3)[options.seed // 2 % 3]),
     ]
     was = [(module, name, getattr(module, name)) for module, name, _value in constants]
     try:

@@ -448,7 +448,9 @@ def paged(space: Space, start: bytes, end: bytes, at: int) -> list[bytes]:
     found: list[bytes] = []
     following: bytes | None = start
     while following is not None:
-        page, following = space.scan(following, end, at, 2, 1 << 20)
+        position = following
+        page, following = space.scan(position, end, at, 2, 1 << 20)
+        assert following is None or following > position, "a page advances"
         assert len(page) <= 2
         found.extend(key for key, _record in page)
     return found

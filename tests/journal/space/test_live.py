@@ -227,6 +227,9 @@ def test_index_changes_no_read_and_no_verdict_through_crashes_compaction_and_sna
         monkeypatch.setattr(live, "REINDEX_ROWS_MAX", choice((3, 10, 100)))
         monkeypatch.setattr(live, "REPLAY_KEYS_MAX", choice((0, 30, 10_000)))
         monkeypatch.setattr(live, "LISTED_BYTES_MAX", choice((500, 1 << 20, 1 << 20)))
+        monkeypatch.setattr(spans, "DELETION_BYTES", choice((20, 512)))
+        monkeypatch.setattr("journal.space.versions.TOMBSTONES_CACHED_MAX", choice((0, 5, 1000)))
+        monkeypatch.setattr("journal.space.versions.ITERATED_DELETIONS_MAX", choice((0, 4, 1000)))
         monkeypatch.setattr("journal.space.recent.RUNS_UNMERGED", choice((2, 24)))
         monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", choice((100, 1000, 1 << 20)))
         for module in ("reached", "conditions"):
@@ -411,6 +414,56 @@ def test_key_that_each_slot_deletes_and_creates_again_becomes_listed_and_stays_s
 
 
 @pytest.mark.usefixtures("small_spans")
+@pytest.mark.parametrize("is_divided", [False, True])
+@pytest.mark.parametrize("size", [10, 10_000])
+def test_one_deleted_value_makes_its_span_listed_if_it_is_large(size: int, is_divided: bool) -> None:
+    world, key = with_live_keys(), b"p/m0050-"
+    if is_divided:
+        come_and_go(world, [b"a"])
+        index_all(world)
+    commit(world, [Put(key, bytes(size))])
+    commit(world, [Delete(key)])
+    index_all(world)
+    restart(world)
+    listed = list(world.space.versions.live.listed())
+    assert (b"p/m0050" in listed) == (size > 10) and len(listed) <= 2 * spans.SPAN_KEYS
+    world.space.versions._empty_cache()
+    assert not listed or not world.space.versions.is_cheaper_to_iterate(listed[:4])
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_uncached_keys_among_few_deleted_ones_are_iterated_but_not_beyond_the_last() -> None:
+    """A lookup in LevelDB costs ten steps of an iterator."""
+    world = with_live_keys()
+    come_and_go(world, [key + b"-" for key in LIVE[:-20]])
+    index_all(world)
+    come_and_go(world, DEAD["beyond the range"])
+    compact(world)
+    restart(world)
+    assert set(LIVE[:-20]) <= set(world.space.versions.live.listed())
+    looked_up, get = [], world.storage.get
+    world.storage.get = lambda key: looked_up.append(key) or get(key)  # type: ignore[method-assign,func-returns-value]
+    assert work_of(world, lambda: scanned(world.space, *RANGE, limit=30)) <= 2 * len(LIVE) + 20
+    assert len(looked_up) <= 2 * spans.SPAN_KEYS
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_uncached_keys_that_were_created_among_many_deleted_ones_are_not_iterated() -> None:
+    world = World(storage=CountingStorage())
+    come_and_go(world, DEAD["between"])
+    commit(world, [Put(key, b"v") for key in LIVE])
+    assert scan_work(world) <= WORK_MAX
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_cache_keeps_only_the_newest_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.space.versions.TOMBSTONES_CACHED_MAX", 50)
+    world = with_live_keys()
+    come_and_go(world, DEAD["after"][:500])
+    assert set(world.space.versions.young) == {*LIVE, *DEAD["after"][450:500]}
+
+
+@pytest.mark.usefixtures("small_spans")
 def test_tombstones_in_a_listed_span_count_towards_the_limit_of_an_old_condition(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -507,14 +560,16 @@ def test_frequent_restarts_neither_lose_the_index_nor_lengthen_its_catching_up(
 
 
 @pytest.mark.usefixtures("small_spans")
-@pytest.mark.parametrize("cause", ["start", "evictions", "large slot", "reindexing"])
+@pytest.mark.parametrize(
+    "cause", ["start", "start with a small cache", "evictions", "large slot", "reindexing"]
+)
 def test_listed_keys_are_kept_in_the_cache(cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
     world = with_live_keys()
-    world.cache_records_max = 1_000 if cause == "evictions" else 10_000
+    world.cache_records_max = {"evictions": 1_000, "start with a small cache": 400}.get(cause, 10_000)
     restart(world)
     index_all(world)
     come_and_go(world, DEAD["between"])
-    if cause == "start":
+    if cause.startswith("start"):
         restart(world)
     elif cause == "large slot":
         monkeypatch.setattr("journal.space.versions.CACHED_PER_SLOT_MAX", 1)

@@ -212,3 +212,23 @@ def test_records_are_scanned_identically_compiled_and_interpreted(
         except RecordDamaged as error:
             results.append((str(error), columns))
     assert results[0] == results[1]
+
+
+@pytest.mark.system
+@examples(60, 500)
+@given(
+    st.lists(st.builds(history, st.integers(1, 70), deleted=st.booleans(), lease=st.integers(0, 2**63 - 1))),
+    st.tuples(st.integers(99, 100), st.integers(0, 30), st.booleans()),
+    st.sampled_from([None, ABSENT, history(1, deleted=False, lease=0)]),
+)
+def test_records_are_looked_up_identically_compiled_and_interpreted(
+    interpreted: ModuleType, histories: list[Stored], options: tuple[Any, ...], older: Stored | None
+) -> None:
+    records = {b"%02d" % number: record for number, record in enumerate(histories)}
+    cache = dict(list(records.items())[::2])
+    results = []
+    for form in (plain, interpreted):
+        columns: tuple[Any, ...] = [], bytearray(), []
+        reached = form.look_up(list(records), *options, cache, records.get, lambda *_: older, *columns)
+        results.append((reached, columns))
+    assert results[0] == results[1]
