@@ -241,7 +241,7 @@ class LiveKeys:
             rows.append(row)
             size += len(row[1][PAYLOAD])
         weights = {key: self._weights.pop(key) for key, _record in rows if key in self._weights}
-        pieces = spans.reindexed(span, rows, end, weights, may_list=self._listed_bytes < LISTED_BYTES_MAX)
+        pieces = spans.reindexed(span, rows, end, weights, self._listed_bytes / LISTED_BYTES_MAX)
         records = dict(rows)
         for key in (key for piece in pieces for key in piece.keys or ()):
             self._cache(key, records[key])

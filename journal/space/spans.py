@@ -127,10 +127,12 @@ def unindexed(start: bytes, end: bytes) -> Span:
 
 
 def reindexed(
-    span: Span, rows: Sequence[Row], end: bytes, weights: Mapping[bytes, int], *, may_list: bool
+    span: Span, rows: Sequence[Row], end: bytes, weights: Mapping[bytes, int], memory_used: float
 ) -> list[Span]:
     """Return the pieces of an unlisted span up to ``end``, given all its records up to there (``rows``).
-    ``weights``: for some keys, the further deletions that their large deleted values count as."""
+    ``weights``: for some keys, the further deletions that their large deleted values count as.
+    ``memory_used``: the share of the memory for listed keys that is taken. Its second half is kept for
+    pieces with more deletions than keys, which gain most."""
     cuts = _cuts([key for key, _record in rows], span.start, end)
     # The count also has what ``rows`` cannot show: keys that were deleted repeatedly, or are compacted.
     counted = span.dead if len(cuts) == 1 and end == span.end else 0
@@ -141,7 +143,7 @@ def reindexed(
         dead = max(counted, len(tombstones) + sum([weights.get(key, 0) for key, _record in rows[part]]))
         if keys and LISTED_RATIO * dead <= len(keys):
             pieces.append(Span(low, high, len(keys), dead))
-        elif keys and not may_list:
+        elif keys and (memory_used >= 1 or (memory_used >= 1 / 2 and dead <= len(keys))):
             pieces.append(Span(low, high, len(keys)))  # further deletions cause another attempt
         else:
             deleted_at = max([record[MODIFIED] for _key, record in tombstones], default=0)

@@ -517,6 +517,17 @@ def test_listed_keys_stay_near_their_memory_limit(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.usefixtures("small_spans")
+def test_spans_with_few_deletions_leave_memory_for_those_with_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "LISTED_BYTES_MAX", 20_000)
+    world, others = with_live_keys(), [b"a%04d" % number for number in range(1_000)]
+    commit(world, [Put(key, b"") for key in others])
+    commit(world, [Delete(key) for key in others[::3]])
+    index_all(world)
+    come_and_go(world, DEAD["between"])
+    assert scan_work(world) <= WORK_MAX
+
+
+@pytest.mark.usefixtures("small_spans")
 def test_busy_queue_stores_its_span_seldom_and_a_start_looks_up_few_keys() -> None:
     world = with_live_keys()
     come_and_go(world, DEAD["after"][:100])
