@@ -45,6 +45,7 @@ from journal.errors import DataFolderError, DataLost, DiskFull, FolderDamaged, S
 from journal.storage import T, Write, sizing
 from journal.storage.ballast import NAME as BALLAST
 from journal.storage.ballast import Ballast
+from journal.storage.folder_size import TABLE_SUFFIX, FolderSize
 from journal.storage.holes import refuse_holes
 from journal.storage.mark import NAME, SyncMark
 from journal.storage.usage import split
@@ -109,6 +110,7 @@ class LevelDBStorage(_Reads):
         self._is_full = self._is_merging = self._is_writer_waiting = False
         self._live_bytes_without_obsolete = -1
         self._ballast = Ballast(self._path)
+        self._files = FolderSize(self._path)
         buffer_bytes_max = sizing.write_buffer_bytes_max(capacity_bytes(self._path))
         self._buffer_bytes = _drawn_write_buffer_bytes() * buffer_bytes_max // sizing.WRITE_BUFFER_BYTES_MAX
         self._table_bytes = sizing.table_bytes(capacity_bytes(self._path))
@@ -270,20 +272,14 @@ class LevelDBStorage(_Reads):
         return await trio.to_thread.run_sync(job, limiter=self._read_limiter)
 
     def size_bytes(self) -> int:
-        return self._bytes_of("*")
+        return self._files.bytes_of(lambda name: name != BALLAST)
 
     def manifest_bytes(self) -> int:
         """Return the size of LevelDB's manifest and info log, which grow until it is reopened. May block."""
-        return self._bytes_of("MANIFEST-*") + self._bytes_of("LOG")
+        return self._files.bytes_of(lambda name: name.startswith("MANIFEST-") or name == "LOG")
 
-    def _bytes_of(self, pattern: str) -> int:
-        size = 0
-        for file in self._path.glob(pattern):
-            try:
-                size += 0 if file.name == BALLAST else file.stat().st_size
-            except FileNotFoundError:
-                pass  # LevelDB removed it meanwhile
-        return size
+    def _bytes_of(self, suffix: str) -> int:
+        return self._files.bytes_of(lambda name: name.endswith(suffix))
 
     def free_bytes(self) -> int | None:
         try:
@@ -349,7 +345,7 @@ class LevelDBStorage(_Reads):
         live_bytes = self.bytes_in(b"", _AFTER_ALL_KEYS)
         if live_bytes == self._live_bytes_without_obsolete:
             return
-        if (obsolete := self._bytes_of("*.ldb") - live_bytes) < sizing.MIB:
+        if (obsolete := self._bytes_of(TABLE_SUFFIX) - live_bytes) < sizing.MIB:
             self._live_bytes_without_obsolete = live_bytes
             return
         with self._merging():
@@ -373,7 +369,7 @@ class LevelDBStorage(_Reads):
     def _merge(self, start: bytes, stop: bytes, obsolete_bytes: int = 0) -> bool:
         """Have LevelDB compact a range; return False if the disk lacks space for the largest step: flushing
         the write buffer to level 0, deleting obsolete tables, and merging all of level 0 into level 1."""
-        buffered, top = self._bytes_of("*.log"), max(self._top_bytes() - obsolete_bytes, 0)
+        buffered, top = self._bytes_of(".log"), max(self._top_bytes() - obsolete_bytes, 0)
         needed = min(buffered + top + 2 * self._table_bytes, self.size_bytes() + sizing.MIB)
         free, ballast_size = self.free_bytes(), self._ballast.size
         if free is not None:
