@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -89,6 +90,17 @@ def make_authority(
     return authority
 
 
+def _folder_of(node: int, members: Mapping[int, str], first: int, first_folder: Path) -> Path:
+    """Return the data directory to suggest for ``node``: the same path as that of node ``first``, unless that
+    is named after its node, or ``node`` shares a host with another one."""
+    hosts = [host_of(endpoint) for endpoint in members.values()]
+    shares_host = hosts.count(host_of(members[node])) > 1
+    if node == first or not (shares_host or re.search(rf"node\W?{first}$", first_folder.name)):
+        return first_folder
+    name, count = re.subn(rf"(?<!\d){first}$", str(node), first_folder.name)
+    return first_folder.parent / (name if count else f"{name}-{node}")
+
+
 def found(
     cluster: str,
     members: Mapping[int, str],
@@ -122,7 +134,8 @@ def found(
     joining = ["--join-endpoints", ",".join(direct[number] for number in order)] if direct else []
     told = ",".join(f"{number}={endpoint}" for number, endpoint in sorted(members.items()))
     for number, endpoint in sorted(members.items(), key=lambda member: (member[0] != node, member)):
-        words = ["synod", "node", "--node", str(number), "--dir", str(folder), "--listen", endpoint]
+        its_folder = str(_folder_of(number, members, node, folder))
+        words = ["synod", "node", "--node", str(number), "--dir", its_folder, "--listen", endpoint]
         words += ["--cluster", cluster, "--members", told]
         words += ["--tls", "allow", "--roles", "warn"] if is_upgrade else ["--create"]
         words += [*transport, "--direct-listen", direct[number]] if direct else []

@@ -163,8 +163,8 @@ def init(
         what = "Restart the nodes with these options, one at a time and this one first"
     click.echo(f"{what}. Each token is valid once, until {clock(time.time() + LIFE_S, '%H:%M')}:\n")
     for start in starts:
-        here = ", here" if start.what == f"node {first}" else ""
-        click.echo(f"# {start.what}{here}\n{start.command}\n")
+        note = ", with its own data directory as --dir" if start.what.startswith("node ") else ""
+        click.echo(f"# {start.what}{', here' if start.what == f'node {first}' else note}\n{start.command}\n")
     if count and not is_upgrade:
         click.echo(f"# {CONFINE_HINT}\n")
     click.echo("# your own shell, here; add other operators with `synod token create operator --name NAME`")

@@ -12,6 +12,7 @@ from api.files.json_text import decode
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.connection import NotTrusted
 from journal.errors import InvalidRequest, JournalError, PermissionDenied, SpaceFull, Unavailable
+from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX
 from journal.offers import Delete, Offer, Put, Reason, Rejected, Verdict
 from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import (
@@ -118,6 +119,10 @@ def failed(verdict: Verdict | JournalError) -> CommandFailed:
         advice = "Read the current values and retry."
         if verdict.reason is Reason.LIMIT:
             advice = "Do less at once: docs/reference/options.md has the limits."
+            if verdict.field == "FOLD_DELETE_RANGE_KEYS_MAX":
+                advice = (
+                    f"A range or prefix may delete at most {FOLD_DELETE_RANGE_KEYS_MAX:,} keys: narrow it."
+                )
         return rejected(f"rejected: {verdict}", f"Nothing was changed. {advice}")
     if isinstance(verdict, InvalidRequest):
         return misuse(str(verdict))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
@@ -403,6 +404,26 @@ def test_an_identity_of_another_role_is_not_overwritten(say: Synod, furnished: L
     issue = f"ca issue {{}} ann --dir ann --node-dir {furnished.node_folder(1)}"
     assert say(issue.format("operator")).code == 0
     assert "holds the identity operator/ann" in say(issue.format("reader")).err
+
+
+@pytest.mark.parametrize(
+    ("hosts", "names"),
+    [
+        ("a b c", "synod synod synod"),
+        ("a b c", "ssd1 ssd1 ssd1"),
+        ("a b c", "node-1 node-2 node-3"),
+        ("a a a", "n1 n2 n3"),
+        ("a a b", "data11 data11-2 data11"),
+    ],
+)
+def test_init_prints_a_directory_that_suits_each_node(
+    synod: Synod, tmp_path: Path, hosts: str, names: str
+) -> None:
+    members = ",".join(f"{node}={host}.invalid:740{node}" for node, host in enumerate(hosts.split(), 1))
+    folders = [str(tmp_path / name) for name in names.split()]
+    printed = synod("init", "--cluster", "c", "--members", members, "--dir", folders[0]).out
+    assert re.findall(r"^synod node .*--dir (\S+)", printed, re.MULTILINE) == folders
+    assert printed.count("with its own data directory") == 2
 
 
 def test_a_running_cluster_is_not_secured_under_another_id(synod: Synod, tmp_path: Path) -> None:

@@ -70,8 +70,8 @@ def test_printed_commands_form_a_secure_cluster_on_grpcio(synod, tmp_path, monke
     init = ["init", "--cluster=c", f"--members=1={first},2={second}", f"--dir={tmp_path / '1'}", "--json"]
     created = synod(*init, "--transport=grpcio").json
     with ExitStack() as stack:
-        for number, start in enumerate(created["starts"][:2], 1):
-            words = shlex.split(start["command"].replace(str(tmp_path / "1"), str(tmp_path / str(number))))
+        for start in created["starts"][:2]:
+            words = shlex.split(start["command"])
             node = stack.enter_context(synod_process(*words[1:]))
             stack.callback(node.kill)
         operator = [f"--endpoints={first},{second}", f"--identity={created['operator']}"]
