@@ -62,6 +62,30 @@ from journal.types import Slot
 SCRUB_BYTES_PER_STEP = 1024 * 1024
 ENDED_BYTES = 64
 """Approximate size of an entry in a slot's list of superseded versions. The scrub counts each as a record."""
+LOOKUPS_PER_RECORD = 8
+"""A step also ends after this many lookups for each record that it may check. One record can imply many."""
+
+
+class _MeteredView:
+    """A view that counts its lookups, and the bytes that they read."""
+
+    def __init__(self, view: View) -> None:
+        self.lookups = self.bytes = 0
+        self._view = view
+
+    def get(self, key: bytes) -> bytes | None:
+        value = self._view.get(key)
+        self.lookups += 1
+        self.bytes += len(value or b"")
+        return value
+
+    def iterate(
+        self, start: bytes, stop: bytes | None, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        return self._view.iterate(start, stop, reverse=reverse)
+
+    def close(self) -> None:
+        self._view.close()
 
 
 class Scrub:
@@ -85,7 +109,7 @@ class Scrub:
         """Verify the next records in the storage snapshot ``view``. May run in another thread."""
         errors: list[RecordDamaged] = []
         size = count = 0
-        index = StoredIndex(view)
+        index, metered = StoredIndex(view), _MeteredView(view)
         for key, value in islice(view.iterate(self._cursor, None), records_max):
             self._cursor = key + b"\0"
             count += 1
@@ -95,7 +119,7 @@ class Scrub:
                 break
             try:
                 payload = verify_checksum(key, value)
-                errors.extend(missing_records(view, key, value, payload))
+                errors.extend(missing_records(metered, key, value, payload))
                 if key[:1] == CURRENT:
                     errors.extend(index.errors(key[1:], parse(payload)))
             except RecordDamaged as error:
@@ -103,7 +127,8 @@ class Scrub:
                     errors.append(error)
             if key[:1] == ENDED:
                 count += len(value) // ENDED_BYTES
-            if size >= SCRUB_BYTES_PER_STEP or count >= records_max:
+            work = max(count, metered.lookups // LOOKUPS_PER_RECORD)
+            if size + metered.bytes >= SCRUB_BYTES_PER_STEP or work >= records_max:
                 break
         if count == 0:
             self.passes += 1

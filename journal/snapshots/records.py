@@ -18,6 +18,7 @@ from journal.errors import ProtocolViolation
 from journal.paxos.membership import Membership
 from journal.paxos.messages import SnapshotChunk
 from journal.space import older as ended
+from journal.space.recent import first_record_after
 from journal.space.unstored import present, settled_state
 from journal.storage import Reader
 from journal.storage.checksum import crc32
@@ -48,28 +49,40 @@ Record = tuple[bytes, bytes]
 """(key, checksummed value)."""
 
 
-def walk(view: Reader, after: bytes = b"", families: Iterable[bytes] = FAMILIES) -> Iterator[Record]:
+def walk(
+    view: Reader, after: bytes = b"", families: Iterable[bytes] = FAMILIES, *, is_trimmed: bool = False
+) -> Iterator[Record]:
     """Yield the records of a snapshot that follow the key ``after``, in key order.
 
     History starts at the compaction cursor, to spare LevelDB from scanning the tombstones before it. Versions
     whose values are stored only in the log (older ones, and current ones not yet written) are expanded into
     full records, because the receiver will not have that log. Raises ``RecordDamaged`` if one is unreadable.
+
+    With ``is_trimmed``, the lists of keys that compacted slots changed are left out, and the state says that
+    the others cover only the revisions from the compacted one on. ``space.recent`` says why that is safe.
     """
     begin = after + b"\0" if after else b""
+    state = read_state(view) if is_trimmed else None
+    compacted = Revision(0) if state is None else state.compacted
     for family in sorted(families):
         start, stop = max(family, begin), family_end(family)
         if family == HISTORY and (swept := view.get(SWEPT)) is not None:
             start = max(start, verify_checksum(SWEPT, swept))
+        if family == RECENT and start < stop and state is not None and compacted > state.recent_floor:
+            start = max(start, first_record_after(view, compacted, state.applied))
         if start < stop:
-            yield from _family(view, family, start, stop)
+            yield from _family(view, family, start, stop, compacted)
 
 
-def _family(view: Reader, family: bytes, start: bytes, stop: bytes) -> Iterator[Record]:
+def _family(
+    view: Reader, family: bytes, start: bytes, stop: bytes, recent_floor: Revision
+) -> Iterator[Record]:
     if family == HISTORY:
         return history(view, start)
     if family == CURRENT:
         return present(view, start)
     if family == STATE and (state := read_state(view)) is not None:
+        state = state._replace(recent_floor=max(state.recent_floor, recent_floor))
         return iter([(STATE, settled_state(state).with_checksum())])
     return view.iterate(start, stop)
 

@@ -59,7 +59,7 @@ class Source:
         """Return (the packed records that follow the key ``after``, the packed ``Trailer`` if they are the
         last). Raises ``RecordDamaged`` rather than serving a corrupt record."""
         if self._position != after:
-            self._records = walk(self._view, after)
+            self._records = walk(self._view, after, is_trimmed=True)
             self._next_record = next(self._records, None)
         self._position = None  # an unreadable record ends the iterator, so a retry must start a new one
         digest = self._digest

@@ -228,14 +228,7 @@ class Space:
             self.lease_table.restore_binding(key)
         self._recent.floor = state.recent_floor
         indexed = self.versions.live.restore(reader, state)
-        unindexed: set[bytes] = set()
-        for key, payload in _family(reader, RECENT):
-            last, *keys = msgpack.unpackb(payload)
-            dropped = self._recent.add(number_of(key), last, keys, len(payload))
-            assert not dropped, "the records of recent keys are bounded when they are made"
-            self._recent.free_up_to(self.compacted)
-            if last > indexed:
-                unindexed.update(keys)
+        unindexed = self._recent.restore(reader.iterate(RECENT, family_end(RECENT)), self.compacted, indexed)
         self.versions.catch_up_index(sorted(unindexed))
         self.slots.restore()
 

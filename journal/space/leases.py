@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from journal.storage import Write
 from journal.storage.records import BINDING, LEASE, NUMBER, number_key, with_checksum
+from journal.util.dicts import shrink
 
 
 class Lease:
@@ -44,6 +45,7 @@ class LeaseTable:
         """Delete a lease. Its keys must already be unbound."""
         gone = self.leases.pop(lease)
         assert not gone.keys, (lease, gone)
+        shrink(self.leases)
         writes.append((number_key(LEASE, lease), None))
 
     def rebind(self, key: bytes, old: int, new: int, writes: list[Write]) -> None:

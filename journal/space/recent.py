@@ -10,6 +10,10 @@ so each candidate's actual modification revision is looked up. And the oldest re
 is the same on every node, before and after a restart, because the choice between this index and a scan
 determines the size at which a range is rejected. So compaction does not move ``floor``. It only frees
 the keys, because an ``at`` below the compaction revision is rejected without consulting this index.
+
+A snapshot is the one exception: it omits the compacted slots, and raises ``floor`` to the compaction
+revision. Until the other nodes' ``floor`` passes that revision, all nodes cover every ``at`` that is not
+rejected. From then on they are equal again, because the sizes of earlier slots never evict a later one.
 """
 
 from __future__ import annotations
@@ -17,12 +21,16 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, takewhile
+
+import msgpack
 
 from journal.limits import FOLD_RECENT_BYTES_MAX
 from journal.space.range_set import between
 from journal.space.work import OPERATION, Steps
+from journal.storage import Reader
+from journal.storage.records import NUMBER, RECENT, family_end, number_key, number_of, verify_checksum
 from journal.types import Slot
 
 SLOT_BYTES = 64
@@ -87,6 +95,25 @@ class RecentKeys:
                 self._first = 0
         return dropped
 
+    def restore(self, records: Iterable[tuple[bytes, bytes]], compacted: int, after: int) -> set[bytes]:
+        """Load the stored ``records`` in order, but keep no keys of slots up to revision ``compacted``.
+        Return the keys of the slots that end after revision ``after``. Raises ``RecordDamaged``."""
+        # A start runs this for up to 100,000 slots, so it avoids the calls and checks of ``add``.
+        slots: list[int] = []
+        changed: set[bytes] = set()
+        for key, raw in records:
+            payload = verify_checksum(key, raw)
+            keys = msgpack.unpackb(payload)
+            last = keys.pop(0)
+            slots += NUMBER.unpack_from(key, 1)[0], last, len(payload) + SLOT_BYTES
+            if last > compacted:
+                self._runs.append(_Run(last, keys))
+            if last > after:
+                changed.update(keys)
+        self._slots, self._bytes = array("Q", slots), sum(slots[2::3])
+        assert self._bytes <= FOLD_RECENT_BYTES_MAX, "the records are bounded when they are made"
+        return changed
+
     def free_up_to(self, revision: int) -> None:
         """Free the keys that changed up to ``revision``. No later query may ask about an older revision."""
         runs = self._runs
@@ -145,6 +172,21 @@ class RecentKeys:
             runs = _merged(runs)
             self._runs.extend(reversed(runs))
         return runs
+
+
+def first_record_after(reader: Reader, revision: int, applied: Slot) -> bytes:
+    """Return the storage key at which the records of the slots that end after ``revision`` begin. Raises
+    ``RecordDamaged``."""
+
+    def is_later(slot: int) -> bool:
+        for key, raw in reader.iterate(number_key(RECENT, slot), family_end(RECENT)):
+            return bool(msgpack.unpackb(verify_checksum(key, raw))[0] > revision)
+        return True
+
+    # Search from the first record on: LevelDB's deletion markers lie before it.
+    for key, _raw in reader.iterate(RECENT, family_end(RECENT)):
+        return number_key(RECENT, bisect_left(range(applied + 1), True, number_of(key), key=is_later))
+    return RECENT
 
 
 def _merged(runs: list[_Run]) -> list[_Run]:

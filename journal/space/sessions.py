@@ -33,7 +33,7 @@ Records are deleted as the session's floor passes them; the newest is kept.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Sequence
 from struct import Struct
 from typing import Any
@@ -77,7 +77,7 @@ class Session:
         self.last = -1
         self.revision = 0
         self.size = 0
-        self.chunks: deque[_Chunk] = deque()
+        self.chunks: list[_Chunk] = []  # not a deque, which takes 600 bytes: most sessions have one chunk
         # Verdicts by sequence: chunks of consecutive sequences never overlap, so a bisection of
         # their first ones finds them; the others are in a dict.
         self._firsts: list[int] = []
@@ -108,16 +108,22 @@ class Session:
         else:
             self._sparse.update(zip(chunk.sequences, chunk.verdicts, strict=True))
 
-    def drop_first(self) -> _Chunk:
-        chunk = self.chunks.popleft()
-        self.size -= chunk.size
-        if isinstance(chunk.sequences, range):
-            index = bisect_left(self._firsts, chunk.sequences[0])
-            del self._firsts[index], self._dense[index]
-        else:
-            for sequence in chunk.sequences:
-                del self._sparse[sequence]
-        return chunk
+    def drop_acknowledged(self) -> list[_Chunk]:
+        """Remove and return the oldest chunks, up to the first that has a verdict from ``floor`` on."""
+        dropped = []
+        for chunk in self.chunks:
+            if chunk.last >= self.floor:
+                break
+            dropped.append(chunk)
+            self.size -= chunk.size
+            if isinstance(chunk.sequences, range):
+                index = bisect_left(self._firsts, chunk.sequences[0])
+                del self._firsts[index], self._dense[index]
+            else:
+                for sequence in chunk.sequences:
+                    del self._sparse[sequence]
+        del self.chunks[: len(dropped)]
+        return dropped
 
 
 class Sessions:
@@ -175,9 +181,7 @@ class Sessions:
             return None
         elif acked > session.floor:
             session.floor = acked
-            chunks = session.chunks
-            while chunks and chunks[0].last < acked:
-                chunk = session.drop_first()
+            for chunk in session.drop_acknowledged():
                 self._bytes -= chunk.size
                 writes.append((chunk.record, None))
         return session
@@ -235,8 +239,9 @@ class Sessions:
 
     def restore(self, records: list[tuple[bytes, bytes]]) -> None:
         """Rebuild the sessions from their stored records, given as (record key, verified payload)."""
-        rows = sorted((_place_of(key), key, payload) for key, payload in records)
-        for (client, _slot, _batch), key, payload in sorted(rows, key=lambda item: item[0][1:]):
+        place = slice(-_PLACE.size, None)  # big-endian, so the bytes sort like (slot, batch)
+        for key, payload in sorted(records, key=lambda record: record[0][place]):
+            client = key[2 : 2 + key[1]]
             try:
                 floor, last, revision, sequences, is_dense, verdicts, opened = msgpack.unpackb(payload)
                 chunk = _restored(key, sequences, is_dense, verdicts, len(payload))
@@ -270,8 +275,3 @@ def _restored(record: bytes, sequences: Any, is_dense: bool, verdicts: Any, size
     if type(verdicts) is int:
         return _Chunk(record, sequences, range(verdicts, verdicts + len(sequences)), size)
     return _Chunk(record, sequences, [verdict_from_raw(raw) for raw in verdicts], size)
-
-
-def _place_of(record: bytes) -> tuple[bytes, int, int]:
-    slot, batch = _PLACE.unpack_from(record, len(record) - _PLACE.size)
-    return record[2 : 2 + record[1]], slot, batch

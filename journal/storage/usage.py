@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final, Protocol
 
-from journal.commits import outcome_head
+from journal.commits import Outcome, outcome_head
 from journal.errors import RecordDamaged
 from journal.storage import Reader
 from journal.storage.log import trimmed_slot
@@ -88,11 +88,15 @@ def split(disk: Sized, start: bytes, stop: bytes, piece_bytes: int) -> Iterator[
 
 def revision_after(view: Reader, slot: int) -> int:
     """Return the journal's revision after ``slot``, which must be in the log. Raises ``RecordDamaged``."""
+    return _outcome_head(view, slot).after
+
+
+def _outcome_head(view: Reader, slot: int) -> Outcome:
     key = number_key(OUTCOME, slot)
     raw = view.get(key)
     if raw is None:
         raise RecordDamaged(key, "it is missing between others")
-    return outcome_head(verify_checksum(key, raw)).after
+    return outcome_head(verify_checksum(key, raw))
 
 
 class Usage:
@@ -107,6 +111,8 @@ class Usage:
     def removed(self) -> list[Range]:
         """Return the key ranges in which every record is permanently deleted."""
         ranges = [(family, number_key(family, self._slots.start)) for family in LOG_FAMILIES]
+        if self._slots:  # a slot's list of superseded versions is trimmed with it, but keyed by revision
+            ranges.append((ENDED, number_key(ENDED, _outcome_head(self._view, self._slots.start).before + 1)))
         swept = self._view.get(SWEPT)
         return ranges if swept is None else [*ranges, (HISTORY, verify_checksum(SWEPT, swept))]
 

@@ -73,8 +73,8 @@ def memberships_are_forgotten_on_restart(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(100, *BEHIND)
 def a_snapshot_without_the_dedupe_table(patch: pytest.MonkeyPatch) -> None:
-    def forgetful(view: Reader, after: bytes = b"", families: Iterable[bytes] = FAMILIES) -> Any:
-        return walk(view, after, [family for family in families if family != SESSION])
+    def forgetful(view: Reader, after: bytes = b"", families: Iterable[bytes] = FAMILIES, **how: bool) -> Any:
+        return walk(view, after, [family for family in families if family != SESSION], **how)
 
     patch.setattr(serve, "walk", forgetful)
 

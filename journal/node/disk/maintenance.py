@@ -23,6 +23,7 @@ from journal.paxos.core import Paxos
 from journal.paxos.messages import Envelope
 from journal.repair.disk_repair import DiskRepair
 from journal.space import Space
+from journal.space.live import LiveKeys
 from journal.storage import Write
 from journal.types import Revision, Slot
 
@@ -75,6 +76,9 @@ class Maintenance:
         self._is_trimming = False
         self._deleted_at_batch = 0
         self._logged_at_tick = 0
+        self._log = env.log
+        self._loaded_index: LiveKeys | None = None
+        self._building_since: float | None = None
 
     # -- the disk ---------------------------------------------------------------------
 
@@ -172,11 +176,21 @@ class Maintenance:
         self._is_trimming = bool(trimmed)
 
     def _index(self, now: float) -> None:
-        began = self._clock.now()
+        """Advance the index of live keys. Log only the build that a start or a snapshot leaves to do, not the
+        small ones that deletions cause all the time."""
+        index, began = self._space.versions.live, self._clock.now()
+        if index is not self._loaded_index:
+            self._loaded_index = index
+            if index.needs_reindex:
+                self._building_since = now
+                self._log.info("index.building", effect="range reads pay for deleted keys until it is built")
         for _ in range(INDEX_STEPS_PER_TURN):
             if not self._space.is_indexing or self._clock.now() - began > INDEX_TURN_S:
                 break
             self._writer.space(self._space.index_step(), now)
+        if self._building_since is not None and not index.needs_reindex:
+            self._log.info("index.built", seconds=round(now - self._building_since, 1))
+            self._building_since = None
 
     @property
     def is_compacting(self) -> bool:

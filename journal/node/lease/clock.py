@@ -31,6 +31,7 @@ from itertools import chain, islice
 from typing import Protocol
 
 from journal.node.lease.grace import GracePeriod
+from journal.util.dicts import shrink
 
 STALL_S = 0.5
 """A gap between ticks longer than this means that the process was paused."""
@@ -123,6 +124,7 @@ class LeaseClock:
         )
         checked = self._scan(leases, unpaused_now, checks_max)
         if checked < checks_max:
+            shrink(self._deadlines)
             # Start the next scan: existing leases, then tracked ones, to drop those that were revoked.
             self._unscanned = chain(list(leases), list(self._deadlines))
             self._scan(leases, unpaused_now, checks_max - checked)

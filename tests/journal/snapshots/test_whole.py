@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from journal.entries import pack_compaction
 from journal.errors import ProtocolViolation, RecordDamaged, SnapshotDamaged
 from journal.limits import Limits
 from journal.offers import Expired, Offer, Put
@@ -19,7 +21,7 @@ from journal.snapshots.fetch import Fetch, StagedVerifier
 from journal.snapshots.file import SnapshotWriter, reading
 from journal.snapshots.format import FORMAT, Header
 from journal.snapshots.install import clearing, installation
-from journal.snapshots.records import Trailer, check_chunk, unpack_records
+from journal.snapshots.records import Trailer, check_chunk, unpack_records, walk
 from journal.snapshots.restore import past
 from journal.snapshots.serve import Server
 from journal.space import Space, sessions
@@ -44,6 +46,7 @@ from tests.journal.space.world import World, entry
 from tests.journal.space.world import batch as packed_batch
 from tests.support.examples import examples
 from tests.support.journal.snapshots import FIRST, LIMITS, save
+from tests.support.work import calls_during
 
 
 def send(source: MemoryStorage, target: MemoryStorage) -> Trailer:
@@ -207,6 +210,46 @@ def test_omitting_any_record_type_from_a_snapshot_makes_the_receiver_diverge(
             play_with_a_move(story, cut, transfer_from_healthy_node)
 
         search()
+
+
+def test_snapshot_omits_the_keys_of_compacted_slots_at_no_cost_for_each() -> None:
+    world = World()
+    for number in range(500):
+        world.offer(Offer((Put(b"key", b"%d" % number),)))
+    world.compact(497)
+    world.flush()
+    target = MemoryStorage()
+    send(world.storage, target)
+    kept = [key for key, _raw in target.iterate(RECENT, family_end(RECENT))]
+    assert kept == [number_key(RECENT, slot) for slot in (498, 499, 500)]
+    assert calls_during(lambda: list(walk(world.storage, families=[RECENT], is_trimmed=True))) < 200
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_receiver_of_a_compacted_snapshot_scans_for_the_same_range_conditions(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A scan is refused over few keys here, so the verdict shows which nodes have consulted their index."""
+    monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 900)
+    monkeypatch.setattr("journal.space.conditions.FOLD_SCAN_RECORDS_MAX", 2)
+    rng, sender, receiver = random.Random(seed), World(), World()
+    first = entry(packed_batch(Offer(tuple(Put(b"quiet/%d" % number, b"") for number in range(3)))))
+    assert sender.fold(first).chain == receiver.fold(first).chain
+    for _ in range(80):
+        space, chance = sender.space, rng.random()
+        if chance < 0.1:
+            sender.flush()
+            receiver = World(storage=MemoryStorage())
+            send(sender.storage, receiver.storage)
+            receiver.space = receiver._load()
+            assert receiver.space.conditions.recent_floor >= space.compacted, "it claims only what it has"
+            continue
+        at = rng.randint(max(1, space.compacted - 1), space.revision)
+        puts = (Put(b"k" * rng.randint(1, 40), b""),)
+        conditional = Offer(puts, ranges=(rng.choice(((b"quiet/", b"quiet0"), (b"k", b"l"))),), at=at)
+        offers = packed_batch(conditional, *[Offer(puts)] * rng.randrange(3))
+        value = pack_compaction(Revision(at)) if chance < 0.15 else entry(offers)
+        assert sender.fold(value).chain == receiver.fold(value).chain
 
 
 # -- point-in-time restore ---------------------------------------------------------------------------

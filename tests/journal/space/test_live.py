@@ -152,7 +152,7 @@ class Story:
     def snapshot(self) -> None:
         world = self.world
         world.flush()
-        records: list[Write] = list(walk(world.storage))
+        records: list[Write] = list(walk(world.storage, is_trimmed=True))
         assert not any(is_of_index(key) for key, _raw in records)
         world.storage = MemoryStorage()
         world.storage.write_now([*records, trimmed_write(world.space.applied)], sync=True)
