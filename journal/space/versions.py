@@ -317,6 +317,11 @@ class Versions:
         """Like ``at``, but the result may lack its value, so no log entry is read."""
         return self._walk_back(key, record, revision)[0]
 
+    def superseded_at(self, key: bytes, revision: int) -> Stored:
+        """Return the record of ``key`` that ``revision`` superseded, maybe without its value, in one step.
+        There must be one, and ``revision`` must be after the compaction."""
+        return self._ended(key, revision)[0]
+
     def presence_at(self, key: bytes, record: Stored, revision: int) -> Stored:
         """Return a record that is a tombstone or ``ABSENT`` exactly if ``key`` was absent at ``revision``."""
         if record[VERSION] and record[CREATED] <= revision:

@@ -11,12 +11,13 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from journal.commits import Change, Interest
+from journal.errors import RevisionCompacted
 from journal.node.fold.tails import TailChunk
 from journal.rpc.etcd import keys, wire
 from journal.rpc.etcd.errors import over_limit
 from journal.rpc.etcd.view import RESPONSE_BYTES_MAX
 from journal.rpc.pb import etcd_pb2 as pb
-from journal.space import Record, Space
+from journal.space import Space
 from journal.space.record import CREATED, MODIFIED, ORDINAL, PAYLOAD, VERSION, Stored
 from journal.types import Revision
 from journal.util.lazy import dataclass
@@ -86,20 +87,24 @@ class Cursor:
     revision: int = 0
 
 
+_Version = tuple[int, int, int, int, bytes]
+"""The fields of a ``Record``. A plain tuple costs a tenth as much to make."""
+
+
 @dataclass(slots=True)
 class _Latest:
     """The records of some keys that will change again, as of a watch's position; None for a deleted key."""
 
-    records: dict[bytes, Record | None]
+    records: dict[bytes, _Version | None]
     size: int = 0
 
-    def put(self, key: bytes, record: Record | None) -> None:
+    def put(self, key: bytes, record: _Version | None) -> None:
         self.records[key] = record
-        self.size += ENTRY_BYTES + len(key) + (len(record.value) if record else 0)
+        self.size += ENTRY_BYTES + len(key) + (len(record[-1]) if record else 0)
 
-    def pop(self, key: bytes) -> Record | None:
+    def pop(self, key: bytes) -> _Version | None:
         record = self.records.pop(key)
-        self.size -= ENTRY_BYTES + len(key) + (len(record.value) if record else 0)
+        self.size -= ENTRY_BYTES + len(key) + (len(record[-1]) if record else 0)
         return record
 
 
@@ -183,30 +188,34 @@ class Events:
         """Encode and cache the event for ``change``; empty if there is none. Updates ``latest``."""
         key, value, lease = change
         current = self._space.versions.current(key)
-        is_known, before = True, None
+        is_known = True
+        before: _Version | None = None
         if key in latest.records:
             before = latest.pop(key)
         elif value is None or (prev_kv and (current[ORDINAL] > 1 or current[MODIFIED] != revision)):
-            before = self._look_up(key, revision - 1)
+            self._work += PAUSE_WORK
+            before = self._space.get(key, revision - 1)
         else:
             is_known = False
+        previous = wire.key_value(key, *before) if prev_kv and before else b""
+        after: _Version | None = None
         if value is None:
-            kv = wire.key_value(key, 0, revision, 0, 0, b"")
-            if current[MODIFIED] > revision:
-                latest.put(key, None)
+            # Without ``before``, a single offer through the journal's own API put the key and deleted it.
+            encoded = wire.delete_event(key, revision, previous) if before else b""
         else:
-            create, version = (
-                (revision, 1) if is_known and not before else self._origin(key, revision, before, current)
-            )
-            kv = wire.key_value(key, create, revision, version, lease, value)
-            if current[MODIFIED] > revision:
-                latest.put(key, Record(create, revision, version, lease, value if prev_kv else b""))
-        if value is None and before is None:
-            encoded = b""  # a single offer through the journal's own API put the key and deleted it
-        else:
-            encoded = wire.event(
-                kv, wire.key_value(key, *before) if prev_kv and before else b"", value is None
-            )
+            if current[MODIFIED] == revision:
+                create, version = current[CREATED], current[VERSION]
+            elif (is_known and not before) or current[CREATED] == revision:
+                create, version = revision, 1
+            # One offer may delete a key and create it again, which its commit does not show.
+            elif before and before[CREATED] == current[CREATED]:
+                create, version = current[CREATED], before[VERSION] + 1
+            else:
+                create, version = self._origin(key, revision, current)
+            encoded = wire.put_event(key, create, revision, version, lease, value, previous)
+            after = create, revision, version, lease, value if prev_kv else b""
+        if current[MODIFIED] > revision:
+            latest.put(key, after)
         if self._young_bytes > ENCODED_BYTES_MAX // 2:
             self._old, self._young, self._young_bytes = self._young, {}, 0
         self._young[revision, key, prev_kv] = encoded
@@ -214,23 +223,14 @@ class Events:
         self._work += 1 + (len(encoded) + len(current[PAYLOAD])) // WORK_BYTES
         return encoded
 
-    def _look_up(self, key: bytes, revision: int) -> Record | None:
+    def _origin(self, key: bytes, revision: Revision, current: Stored) -> tuple[int, int]:
+        """Return the create revision and the version that the put at ``revision`` gave to ``key``, which has
+        changed again since. Reads no value from the log."""
         self._work += PAUSE_WORK
-        return self._space.get(key, revision)
-
-    def _origin(
-        self, key: bytes, revision: Revision, before: Record | None, current: Stored
-    ) -> tuple[Revision, int]:
-        """Return the create revision and the version that the put at ``revision`` gave to ``key``.
-        ``before`` is its previous record, if that is at hand."""
-        if current[VERSION]:
-            if current[MODIFIED] == revision:
-                return Revision(current[CREATED]), current[VERSION]
-            if current[CREATED] == revision:
-                return revision, 1
-            # One offer may delete a key and create it again, which its commit does not show.
-            if before is not None and before.create == current[CREATED]:
-                return before.create, before.version + 1
-        record = self._look_up(key, revision)
-        assert record is not None, (key, revision)
-        return record.create, record.version
+        if revision <= self._space.compacted:  # since the commit was read
+            raise RevisionCompacted(revision, Revision(self._space.compacted + 1))
+        if 0 < current[CREATED] < revision:
+            return current[CREATED], self._space.versions.superseded_at(key, revision)[VERSION] + 1
+        record = self._space.versions.head_at(key, current, revision)
+        assert record[VERSION], (key, revision)
+        return record[CREATED], record[VERSION]

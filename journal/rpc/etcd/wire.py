@@ -18,35 +18,58 @@ _PREFIX_BYTES: Final = len(keys.PREFIX)
 
 
 @lru_cache(VARINTS_MAX)
-def _varint(number: int) -> bytes:
-    return b"%c" % number if number < 0x80 else b"%c%b" % (number & 0x7F | 0x80, _varint(number >> 7))
+def _field(tag: bytes, number: int) -> bytes:
+    """Return a tag and a number or length as a varint; nothing for 0."""
+    encoded = bytearray(tag)
+    while number >= 0x80:
+        encoded.append(number & 0x7F | 0x80)
+        number >>= 7
+    return b"%b%c" % (encoded, number) if number else b""
 
 
 def key_value(key: bytes, create: int, mod: int, version: int, lease: int, value: bytes) -> bytes:
-    """Return an encoded ``KeyValue`` for a journal key. Making a message first would cost twice as much.
+    """Return an encoded ``KeyValue`` for a journal key. Making a message first would cost twice as much."""
+    return b"".join((_before_value(key, create, mod, version, len(value)), value, _field(b"\x30", lease)))
+
+
+def _before_value(key: bytes, create: int, mod: int, version: int, size: int) -> bytes:
+    """Return an encoded ``KeyValue`` up to its value of ``size`` bytes, which is thus copied only once.
 
     Empty fields are left out, as by protobuf: a Go client can tell an empty value from a missing one.
     """
-    key = key[_PREFIX_BYTES:]
     return b"".join(
         (
-            b"\x0a%b%b" % (_varint(len(key)), key) if key else b"",
-            b"\x10%b\x18%b\x20%b" % (_varint(create), _varint(mod), _varint(version))
-            if version
-            else b"\x18" + _varint(mod),
-            b"\x2a" + _varint(len(value)) if value else b"",
-            value,
-            b"\x30" + _varint(lease) if lease else b"",
+            _field(b"\x0a", len(key) - _PREFIX_BYTES),
+            key[_PREFIX_BYTES:],
+            _field(b"\x10", create),
+            _field(b"\x18", mod),
+            _field(b"\x20", version),
+            _field(b"\x2a", size),
         )
     )
 
 
-def event(kv: bytes, prev_kv: bytes, is_delete: bool) -> bytes:
+def put_event(
+    key: bytes, create: int, mod: int, version: int, lease: int, value: bytes, prev_kv: bytes
+) -> bytes:
     """Return an encoded ``WatchResponse`` with one event. ``prev_kv`` is empty if the event has none."""
-    head = (b"\x08\x01\x12" if is_delete else b"\x12") + _varint(len(kv))
-    if prev_kv:
-        prev_kv = b"".join((b"\x1a", _varint(len(prev_kv)), prev_kv))
-    return b"".join((b"\x5a", _varint(len(head) + len(kv) + len(prev_kv)), head, kv, prev_kv))
+    start, end = _before_value(key, create, mod, version, len(value)), _field(b"\x30", lease)
+    head, tail = _frame(b"", len(start) + len(value) + len(end), len(prev_kv))
+    return b"".join((head, start, value, end, tail, prev_kv))
+
+
+def delete_event(key: bytes, revision: int, prev_kv: bytes) -> bytes:
+    """Like ``put_event``, for a deletion."""
+    kv = _before_value(key, 0, revision, 0, 0)
+    head, tail = _frame(b"\x08\x01", len(kv), len(prev_kv))
+    return b"".join((head, kv, tail, prev_kv))
+
+
+@lru_cache(VARINTS_MAX)
+def _frame(kind: bytes, kv_bytes: int, prev_kv_bytes: int) -> tuple[bytes, bytes]:
+    """Return what comes before an event's ``kv``, and between that and its ``prev_kv``."""
+    head, tail = kind + _field(b"\x12", kv_bytes), _field(b"\x1a", prev_kv_bytes)
+    return _field(b"\x5a", len(head) + kv_bytes + len(tail) + prev_kv_bytes) + head, tail
 
 
 class LongRange:

@@ -6,7 +6,7 @@ Both sides are new clusters, and get the same requests from the same client.
 from __future__ import annotations
 
 import queue
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -31,6 +31,8 @@ KEYS_MAX = 50_000
 VALUE_BYTES = 1_000
 PAGE_KEYS = 500
 WATCHES = 200
+REWRITES = 5
+"""The changes of each key, for the watch that receives them all."""
 LINE_KEYS = 5_000
 """Waiters that one DeleteRange removes."""
 LINE_READS = 200
@@ -85,9 +87,16 @@ async def aged_etcd(bench: Bench) -> list[Result]:
 async def _measure(bench: Bench, members: list[Member], keys: int) -> list[Result]:
     """``members``: ours, then etcd's if it is measured."""
 
-    async def row(what: str, load: Callable[[Member], None], times: int = 1) -> Result:
+    async def row(
+        what: str,
+        load: Callable[[Member], None],
+        times: int = 1,
+        prepare: Callable[[Member], Awaitable[None]] | None = None,
+    ) -> Result:
         result = Result("aged-etcd", what, "ms CPU", COST_MAX, more_is_better=False, load="grpcio")
         for member, rounds in list(zip(members, (result.ours, result.peer), strict=False)) * bench.rounds:
+            if prepare is not None:
+                await prepare(member)
             await idle(member.pids)
             before = cpu_s(member.pids)
             for _ in range(times):
@@ -105,6 +114,11 @@ async def _measure(bench: Bench, members: list[Member], keys: int) -> list[Resul
         await row(f"{resume}, on one stream", partial(_resume, streams=1)),
         await row(f"{resume}, on a stream each", partial(_resume, streams=WATCHES)),
         await row(f"a list of {keys:,} keys of 1 kB, in pages of {PAGE_KEYS}", partial(_list, keys=keys)),
+        await row(
+            f"one watch receives {keys:,} changes of 1 kB that no other has read",
+            partial(_receive, events=keys // REWRITES * REWRITES),
+            prepare=partial(_rewrite, keys=keys // REWRITES),
+        ),
     ]
     for member in members:
         await _use_lock(member, keys)
@@ -118,29 +132,51 @@ def _watched(number: int) -> bytes:
     return b"config/%d" % number
 
 
-def _resume(member: Member, streams: int) -> None:
-    """Resume all watches, and wait until each has had its one event."""
+def _watch(member: Member, creates: Iterable[pb.WatchCreateRequest], stack: ExitStack) -> Iterator[bytes]:
+    """Open a stream with these watches until ``stack`` ends; return the keys of their events."""
     watch: Any = member.channel.stream_stream(
         etcd.WATCH, pb.WatchRequest.SerializeToString, pb.WatchResponse.FromString
     )
+    requests = queue.SimpleQueue[pb.WatchRequest | None]()
+    for create in creates:
+        requests.put(pb.WatchRequest(create_request=create))
+    responses = watch(iter(requests.get, None), timeout=TIMEOUT_S)
+    stack.callback(requests.put, None)
+    stack.callback(responses.cancel)
+
+    def keys() -> Iterator[bytes]:
+        while (response := next(responses, None)) is not None and not response.canceled:
+            yield from (event.kv.key for event in response.events)
+        raise RuntimeError(f"a watch at {member.endpoint} ended before its events: {response}")
+
+    return keys()
+
+
+def _resume(member: Member, streams: int) -> None:
+    """Resume all watches, and wait until each has had its one event."""
     with ExitStack() as stack:
-        waiting: list[tuple[Iterator[pb.WatchResponse], set[bytes]]] = []
+        waiting: list[tuple[Iterator[bytes], set[bytes]]] = []
         for stream in range(streams):
             keys = set(map(_watched, range(stream, WATCHES, streams)))
-            requests = queue.SimpleQueue[pb.WatchRequest | None]()
-            for key in sorted(keys):
-                create = pb.WatchCreateRequest(key=key, start_revision=member.start)
-                requests.put(pb.WatchRequest(create_request=create))
-            responses = watch(iter(requests.get, None), timeout=TIMEOUT_S)
-            stack.callback(requests.put, None)
-            stack.callback(responses.cancel)
-            waiting.append((responses, keys))
-        for responses, keys in waiting:
+            creates = [pb.WatchCreateRequest(key=key, start_revision=member.start) for key in sorted(keys)]
+            waiting.append((_watch(member, creates, stack), keys))
+        for changed, keys in waiting:
             while keys:
-                response = next(responses, None)
-                if response is None or response.canceled:
-                    raise RuntimeError(f"a watch at {member.endpoint} ended before its event: {response}")
-                keys.difference_update(event.kv.key for event in response.events)
+                keys.discard(next(changed))
+
+
+async def _rewrite(member: Member, keys: int) -> None:
+    member.start = await trio.to_thread.run_sync(member.revision) + 1
+    for _ in range(REWRITES):
+        await member.put_all((b"list/%06d" % number for number in range(keys)), bytes(VALUE_BYTES))
+
+
+def _receive(member: Member, events: int) -> None:
+    create = pb.WatchCreateRequest(key=b"list/", range_end=b"list0", start_revision=member.start)
+    with ExitStack() as stack:
+        changed = _watch(member, [create], stack)
+        for _ in range(events):
+            next(changed)
 
 
 def _list(member: Member, keys: int) -> None:

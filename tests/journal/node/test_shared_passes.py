@@ -293,13 +293,15 @@ def test_old_versions_are_looked_up_once_for_each_key_and_events_are_built_once(
     journal = restarted(30, lambda _slot: [b"etcd/a", b"etcd/b"])
     spec = WatchSpec(keys.ALL, 5, puts=True, deletes=True, prev_kv=prev_kv, fragment=False)
     monkeypatch.setattr(journal.space, "get", get := Mock(wraps=journal.space.get))
+    versions = journal.space.versions
+    monkeypatch.setattr(versions, "superseded_at", step_back := Mock(wraps=versions.superseded_at))
     for lead in range(1, 10):  # each watch builds a few events more than the one before
         watch, cursor, count = journal.hub.watch(spec.interest, lambda: None, 4), Cursor(), 0
         for step in range(1, 4):
             chunk = journal.hub.take(watch, 10**6, until=4 + 2 * step * lead)
             count += sum(len(each.events) for each in journal.events.responses(spec, cursor, chunk) if each)
         assert count == 6 * lead
-    assert get.call_count == 2
+    assert (get.call_count, step_back.call_count) == ((2, 0) if prev_kv else (0, 2))
 
 
 @pytest.mark.parametrize(("value_bytes", "pauses"), [(0, 320 // events.PAUSE_WORK - 1), (70_000, 319)])

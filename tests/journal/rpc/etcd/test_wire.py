@@ -29,7 +29,10 @@ def test_event_that_is_encoded_by_hand_has_the_bytes_that_protobuf_gives():
         if has_before:
             fill(expected.events[0].prev_kv, key, before)
         prev_kv = wire.key_value(key, *before) if has_before else b""
-        assert wire.event(wire.key_value(key, *after), prev_kv, is_delete) == expected.SerializeToString()
+        event = (
+            wire.delete_event(key, after[1], prev_kv) if is_delete else wire.put_event(key, *after, prev_kv)
+        )
+        assert event == expected.SerializeToString()
 
 
 def test_long_list_is_in_memory_only_once():
