@@ -151,7 +151,7 @@ cpdef tuple end(
 )
 cpdef tuple scan(
     object records, unsigned long long at, Py_ssize_t keys_max, Py_ssize_t rows_max, long long bytes_max,
-    bint keys_only, list keys, bytearray numbers, list values, dict newer
+    bint keys_only, list keys, bytearray numbers, list values, dict newer, dict deferred
 )
 
 @cython.locals(index=Py_ssize_t, size=Py_ssize_t, records=list, record=tuple, key=bytes)

@@ -216,12 +216,15 @@ def scan(
     numbers: bytearray,
     values: list[bytes],
     newer: dict[bytes, Stored],
+    deferred: dict[bytes, Stored],
 ) -> tuple[bytes | None, int, int, int]:
     """Append stored records to the columns of a page, skipping tombstones. Raises ``RecordDamaged``.
 
     Records that were written after revision ``at`` go to ``newer`` instead. The loop ends after ``keys_max``
     of both kinds, after ``rows_max`` records of any kind, or once their keys and values pass ``bytes_max``.
     Returns (the next key or None, the records read, the bytes appended, the bytes read).
+
+    ``deferred`` has the versions, all live, that supersede the stored records of their keys (``unstored``).
     """
     rows = page_bytes = stored_bytes = 0
     for stored_key, raw in records:
@@ -234,7 +237,15 @@ def scan(
             return stored_key[1:], rows, page_bytes, stored_bytes
         rows += 1
         stored_bytes += len(stored_key) - 1 + size
-        if field_of(raw, MODIFIED) > at:
+        if deferred and (record := deferred.get(key := stored_key[1:])) is not None:
+            if record[MODIFIED] > at:
+                newer[key] = record
+            else:
+                row_bytes = append_record(key, record, keys_only, keys, numbers, values)
+                stored_bytes += max(0, row_bytes - len(key) - size)
+                page_bytes += len(key) if keys_only else row_bytes
+            keys_max -= 1
+        elif field_of(raw, MODIFIED) > at:
             newer[stored_key[1:]] = decode(stored_key, raw)
             keys_max -= 1
         elif field_of(raw, VERSION):

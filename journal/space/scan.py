@@ -119,9 +119,10 @@ class _Rows:
             self.numbers,
             self.values,
             newer,
+            versions.unstored.records,
         )
         self.hit_byte_limit = self.stored_bytes > bytes_max
-        outdated = versions.outdated_keys(start, self.following or end, self.keys)
+        outdated = versions.outdated_keys(start, self.following or end)
         if not (outdated or newer):
             return
         changed, changed_bytes = sorted(outdated.union(newer)), 0

@@ -244,16 +244,13 @@ class Versions:
             changed = _next_after(overlay, changed)
 
     def stored(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the range's raw (storage key, checksummed record) pairs. ``outdated_keys`` lists the keys for
-        which they may be outdated."""
+        """Yield the range's raw (storage key, checksummed record) pairs. They may be outdated for
+        ``outdated_keys``, and for the keys of ``unstored.records``."""
         return self._reader.iterate(CURRENT + start, CURRENT + end if end else LAST_SENTINEL)
 
-    def outdated_keys(self, start: bytes, end: bytes, stored: Iterable[bytes]) -> set[bytes]:
-        """Return the keys of the range whose record in storage may be outdated or missing. ``stored`` lists
-        the keys of the range that storage has."""
-        outdated_keys = {key for slot in self._unflushed for key in slot.keys_in(start, end)}
-        unstored = self.unstored.records
-        return outdated_keys.union(unstored.keys() & stored) if unstored else outdated_keys
+    def outdated_keys(self, start: bytes, end: bytes) -> set[bytes]:
+        """Return the keys of the range that unflushed slots have changed."""
+        return {key for slot in self._unflushed for key in slot.keys_in(start, end)}
 
     # -- the index of live keys -------------------------------------------------
 

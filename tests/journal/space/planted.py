@@ -1051,10 +1051,8 @@ def folds_scan_misses_deferred_writes(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def clients_scan_misses_deferred_writes(patch: pytest.MonkeyPatch) -> None:
-    @wrap(patch, Versions, "outdated_keys")
-    def outdated_keys(original: Any, self: Versions, *args: Any) -> Any:
-        with overridden(self.unstored, "records", {}):
-            return original(self, *args)
+    scan = plain.scan
+    patch.setattr(plain, "scan", lambda *args: scan(*args[:-1], {}))
 
 
 @bug

@@ -68,6 +68,19 @@ def test_value_whose_storage_write_is_deferred_is_readable_even_after_a_crash() 
     assert value_of(decode(key, raw)) == b"3"
 
 
+def test_scan_takes_deferred_versions_in_its_first_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, keys = World(log_reach_bytes=FAR, late_bytes=FAR), [b"%02d" % number for number in range(50)]
+    for value in (b"", bytes(100)):
+        world.offer(*(Offer((Put(key, value),)) for key in keys))
+    world.flush()
+    assert len(world.space.versions.unstored.records) == len(keys)
+    monkeypatch.delattr("journal.space.scan._Rows._replace")
+    items, following = world.space.scan(b"", b"", None, 100, FAR)
+    assert [(key, row.value) for key, row in items] == [(key, bytes(100)) for key in keys] and not following
+    page, following = world.space.page(b"", b"", None, 100, 1_000, keys_only=True)
+    assert (len(page), following) == (10, keys[10]), "their values count towards the limit"
+
+
 def test_deferred_key_write_is_stored_once_enough_later_entries_are_folded() -> None:
     world = World(log_reach_bytes=FAR, late_bytes=2 * (SLOT_BYTES + 200))
     put(world, b"a", b"1")

@@ -140,7 +140,7 @@ def test_record_too_short_for_its_pointers_to_earlier_versions_is_reported_as_da
         with pytest.raises(RecordDamaged, match="too short"):
             decode(key, raw)
         with pytest.raises(RecordDamaged, match="too short"):
-            plain.scan(iter([(key, raw)]), 5, 1, 1, 1, False, [], bytearray(), [], {})
+            plain.scan(iter([(key, raw)]), 5, 1, 1, 1, False, [], bytearray(), [], {}, {})
 
 
 @pytest.mark.slow
@@ -204,11 +204,12 @@ def test_records_are_scanned_identically_compiled_and_interpreted(
     if damage and records:
         (key, raw), (size, has_checksum) = records[0], damage
         records[0] = key, with_checksum(key, raw[4:size]) if has_checksum else raw[:size]
+    deferred = {key[1:]: record for key, record in zip(keys[1::2], histories, strict=False) if record[2]}
     results = []
     for form in (plain, interpreted):
         columns: tuple[Any, ...] = [], bytearray(), [], {}
         try:
-            results.append((form.scan(iter(records), *options, *columns), columns))
+            results.append((form.scan(iter(records), *options, *columns, deferred), columns))
         except RecordDamaged as error:
             results.append((str(error), columns))
     assert results[0] == results[1]
