@@ -24,7 +24,7 @@ def _field(tag: bytes, number: int) -> bytes:
     while number >= 0x80:
         encoded.append(number & 0x7F | 0x80)
         number >>= 7
-    return b"%b%c" % (encoded, number) if number else b""
+    return bytes(encoded) + b"%c" % number if number else b""
 
 
 def key_value(key: bytes, create: int, mod: int, version: int, lease: int, value: bytes) -> bytes:

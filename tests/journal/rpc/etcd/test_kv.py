@@ -25,6 +25,7 @@ from journal.security.policy import NOBODY
 from tests.journal.rpc.etcd.harness import on_a_node
 from tests.journal.rpc.harness import guest, served
 from tests.support.journal.etcd import txn
+from tests.support.waiting import until
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 NO_LEASE = ("NOT_FOUND", "etcdserver: requested lease not found")
@@ -287,6 +288,7 @@ def test_delete_of_more_keys_than_one_mutation_allows_does_not_visit_the_tombsto
     for name in (b"a", b"b"):
         node.offer(*(Put(b"etcd/%s%03d" % (name, number), b"") for number in range(900)))
     node.offer(*(Delete(b"etcd/b%03d" % number) for number in range(900)))
+    until(lambda: not node.here.node.space.is_indexing)
     assert node.etcd(pb.DeleteRangeRequest(**EVERYTHING)).deleted == 900
     assert visits and not any(visits)
 
