@@ -37,6 +37,8 @@ from journal.space.work import OPERATION, Steps
 
 TOMBSTONES_MIN: Final = 256
 """An offer is rewritten if the fold would visit this many tombstones for it."""
+MARKERS_PER_TOMBSTONE: Final = 16
+"""Passing this many of LevelDB's deletion markers, which compacted keys leave, costs as much as one."""
 
 WORTHWHILE_MAX: Final = 4_096
 """The offers for which the leader remembers that it has counted that many."""
@@ -120,20 +122,25 @@ def _mark(offer: RawOffer) -> tuple[bytes, int]:
 
 
 def _has_tombstones(ranges: Ranges, space: Space, count: int) -> Steps[bool]:
-    """Return whether the fold would visit ``count`` tombstones in ``ranges``. Only listed spans are read,
-    because the leader cannot skip the tombstones of the others."""
-    counted = RangeSet()
+    """Return whether the fold would visit ``count`` tombstones in ``ranges``, compacted or not, or markers
+    that cost as much. Only listed spans are read, because the leader cannot skip the others' tombstones."""
+    counted, live = RangeSet(), space.versions.live
     for bounds in ranges:
         for start, end, is_counted in counted.parts(*bounds):
             position = None if is_counted else start
+            if not is_counted:
+                markers = live.deletions_passed(space.compacted, start, end)
+                yield 1
+                if markers >= count * MARKERS_PER_TOMBSTONE:
+                    return True
             while position is not None:
-                keys, following = space.versions.live.next_part(position, end, space.revision, ROWS_TOGETHER)
+                keys, following = live.next_part(position, end, space.revision, ROWS_TOGETHER)
                 rows: list[Row] = []
                 if keys is not None:
                     # The part has few live keys, and only those can be large.
                     compacted, rows_max = space.compacted, max(count, ROWS_TOGETHER) + len(keys)
                     rows, rest = space.versions.rows(position, following or end, rows_max, since=compacted)
-                    count -= sum([not row[VERSION] and row[MODIFIED] > compacted for _key, row in rows])
+                    count -= sum([not row[VERSION] for _key, row in rows])
                     following = rest or following
                 yield 1 + len(rows)
                 if count <= 0:

@@ -141,6 +141,24 @@ class LiveKeys:
         low, high = bisect_right(self._starts, first) - 1, bisect_right(self._starts, last)
         return sum([span.dead for span in self._spans[low:high]])
 
+    def deletions_passed(self, since: int, start: bytes, end: bytes) -> int:
+        """Return an estimate of the deletions, compacted ones too, in those listed spans of a range that a
+        reader must iterate to find the tombstones after revision ``since``.
+
+        Only the index knows of them, since an iterator passes LevelDB's markers without reporting them. A
+        span's deletions are shared among its dead ranges of several keys, and those that lie wholly in the
+        range count. Otherwise every small range would be blamed for the deletions of its neighbors.
+        """
+        if since >= self._recent.floor:
+            return 0
+        count, last = 0, bisect_left(self._starts, end) if end else None
+        for span in self._spans[bisect_right(self._starts, start) - 1 : last]:
+            if span.dead_after(since, start, end):
+                wide = [(low, high) for low, high, _revision, _key in span.dead_ranges if low < high]
+                inside = sum([start <= low and (not end or high < end) for low, high in wide])
+                count += span.dead * inside // max(1, len(wide))
+        return count
+
     def listed(self) -> Iterator[bytes]:
         """Yield the listed keys, as of about the time of the call."""
         for span in self._spans.copy():

@@ -181,6 +181,43 @@ def test_tombstones_are_counted_once_until_a_compaction(monkeypatch: pytest.Monk
     assert not counted()[0]
 
 
+def compacted_but_for_one_deletion(tombstones: int, *, is_swept: bool) -> Leader:
+    """Return a leader whose fold must iterate the queue, to find a deletion after the compaction."""
+    leader = aged(tombstones)
+    leader.world.fold(pack_compaction(leader.space.revision))
+    leader.world.flush()
+    while is_swept and leader.space.is_compacting:
+        leader.world.compact_step(1_000)
+        leader.world.flush()
+    delete_and_grow_old(leader, b"q/m00050-")
+    return leader
+
+
+def is_worthwhile(leader: Leader, offer: Offer) -> bool:
+    [raw] = unpack_batch(batch(offer), LIMITS).offers
+    return run_to_completion(rewrites.count_tombstones(raw, leader.space, set()))[0]
+
+
+def test_compacted_tombstones_that_are_still_stored_justify_a_rewrite() -> None:
+    narrow = Offer((DeleteRange(b"q/m00030", b"q/m00060"),))
+    assert is_worthwhile(compacted_but_for_one_deletion(100, is_swept=False), narrow)
+    assert not is_worthwhile(compacted_but_for_one_deletion(100, is_swept=True), narrow)
+
+
+def test_many_deletion_markers_justify_a_rewrite_only_where_the_fold_would_pass_them() -> None:
+    leader = compacted_but_for_one_deletion(600, is_swept=True)
+    assert is_worthwhile(leader, CLEAR) and is_worthwhile(leader, grow_old(leader, leader.space.revision))
+    assert not is_worthwhile(leader, Offer((DeleteRange(b"q/m00050", b"q/m00051"),)))
+    assert not is_worthwhile(compacted_but_for_one_deletion(100, is_swept=True), CLEAR)
+    leader.world.compact(leader.space.revision)
+    assert not is_worthwhile(leader, CLEAR)
+    leader.decide(Offer((Put(b"q/m00050-", b""),)), Offer((Delete(b"q/m00050-"),)))
+    assert not is_worthwhile(leader, CLEAR), "the index of recent keys names this deletion"
+    leader.world.compact(leader.space.revision)
+    grow_old(leader, leader.space.revision)
+    assert not is_worthwhile(leader, CLEAR), "there is no deletion to find"
+
+
 def test_offer_with_few_tombstones_is_proposed_unchanged_and_without_waiting() -> None:
     leader = aged(9)
     leader.in_flight.append(pack_compaction(Revision(0)))
