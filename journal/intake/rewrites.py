@@ -66,7 +66,7 @@ def count_tombstones(offer: RawOffer, space: Space, worthwhile: set[int]) -> Ste
     had enough tombstones, until the next compaction. An outdated entry costs only a needless rewrite.
     """
     ranges = [mutation[1:] for mutation in offer[6] if mutation[0] == DELETE_RANGE]
-    # Entries that are in flight may yet push ``at`` out of the older half of a full index of recent keys.
+    # Entries that are in flight may yet push ``at`` out of the older half of the index of recent keys.
     floor = space.conditions.recent_floor
     if floor and space.compacted <= offer[2] < (floor + space.revision) / 2:
         ranges += offer[4]

@@ -137,7 +137,7 @@ class LiveKeys:
         return None
 
     def deletions_between(self, first: bytes, last: bytes) -> int:
-        """Return an upper estimate of the deletions that an iterator passes from one key to another."""
+        """Return an estimate of the deletions that an iterator passes from one key to another."""
         low, high = bisect_right(self._starts, first) - 1, bisect_right(self._starts, last)
         return sum([span.dead for span in self._spans[low:high]])
 
@@ -252,7 +252,9 @@ class LiveKeys:
         span, rows_max = next(iter(self._to_reindex)), min(rows_max, REINDEX_ROWS_MAX)
         rows: list[Row] = []
         end, size = span.end, 0
-        for row in islice(self._read_rows(span.start, span.end, rows_max + 1), rows_max + 1):
+        for row in self._read_rows(span.start, span.end, rows_max + 1):
+            if len(row[0]) == spans.SENTINEL_BYTES:
+                continue
             if len(rows) == rows_max or size > REINDEX_BYTES_MAX:
                 end = row[0]
                 break

@@ -60,7 +60,7 @@ class Span:
     live: int = 0
     """If unlisted: its live keys when it was last reindexed. Counting creations would slow them down."""
     dead: int = 0
-    """Its deletions and re-creations (``follows_deletion``), weighed by size. If listed: an upper bound."""
+    """Its deletions and re-creations (``follows_deletion``), weighed by size. If listed: an estimate."""
     keys: list[bytes] | None = None
     """If listed: its live keys, sorted."""
     deleted_at: int = 0
@@ -106,7 +106,7 @@ class Span:
                     growth -= len(key) + KEY_OVERHEAD_BYTES
                 if deleted_at > self.deleted_at:
                     self.deleted_at = deleted_at
-            index = bisect_left(dead_ranges, (key, key))
+            index = bisect_left(dead_ranges, (key + b"\0",))
             if not index or dead_ranges[index - 1][1] < key:
                 dead_ranges.insert(index, (key, key, deleted_at, key))
             elif (dead := dead_ranges[index - 1])[2] < deleted_at:
@@ -161,9 +161,14 @@ def divided(span: Span, *, may_list: bool) -> list[Span]:
     for low, high, part in _cuts(keys, span.start, span.end):
         dead_ranges = [dead for dead in span.dead_ranges if _overlaps(dead, low, high)]
         if dead_ranges and may_list:
-            pieces.append(Span(low, high, 0, span.dead, keys[part], span.deleted_at, dead_ranges))
+            pieces.append(
+                Span(low, high, keys=keys[part], deleted_at=span.deleted_at, dead_ranges=dead_ranges)
+            )
         else:
             pieces.append(Span(low, high, len(keys[part])))
+    listed = [piece for piece in pieces if piece.keys is not None]
+    for piece in listed:  # shares, because ``joined`` adds them up again
+        piece.dead = span.dead // len(listed)
     return pieces
 
 
@@ -321,7 +326,8 @@ class StoredIndex:
 
 def sentinel_key(start: bytes) -> bytes:
     """Return the storage key of the sentinel at the start of a span. It is too long to be that of any key."""
-    return CURRENT + start.ljust(SENTINEL_BYTES, b"\0")
+    zeros = len(start) - len(start.rstrip(b"\0"))  # or starts that differ only in these would share one
+    return CURRENT + start.ljust(KEY_BYTES_MAX, b"\0") + bytes([zeros % 256])
 
 
 def is_sentinel(stored_key: bytes) -> bool:

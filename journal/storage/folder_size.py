@@ -32,7 +32,8 @@ class FolderSize:
         self._listed_mtime_ns: int | None = None
 
     def bytes_of(self, is_counted: Callable[[str], bool]) -> int:
-        """Return the size of the files whose names ``is_counted`` accepts: of all tables, or of none."""
+        """Return the size of the files whose names ``is_counted`` accepts. The tables' sizes are summed
+        in advance, so it must treat all tables alike, and is asked about their suffix instead."""
         with self._lock:
             settled_ns = time.time_ns() - SETTLED_NS
             self._list(settled_ns)

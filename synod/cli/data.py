@@ -89,7 +89,7 @@ def put(
 )
 @target_options
 @click.argument("key", type=key_bytes)
-@option("--prefix", is_flag=True, help="Delete every key that begins with KEY; fails if over 10,000.")
+@option("--prefix", is_flag=True, help="Delete all keys that begin with KEY, if there are at most 10,000.")
 @expect_option
 @label_option
 def delete(target: Target, key: bytes, prefix: bool, expect: int | None, label: str) -> None:

@@ -208,6 +208,7 @@ def check_structure(index: LiveKeys, keys: set[bytes]) -> None:
     assert (index._spans[0].start, index._spans[-1].end) == (b"", b"")
     assert all(first.start < first.end == second.start for first, second in pairwise(index._spans))
     assert index._starts == [span.start for span in index._spans]
+    assert set(index._starts) <= {b"", *KEYS}, "no span starts at a sentinel"
     assert index._listed_bytes == sum(span.size for span in index._spans)
     assert set(index._to_reindex) == {span for span in index._spans if span.needs_reindex}
     for span in index._spans:
@@ -495,6 +496,28 @@ def test_keys_created_between_two_ranges_of_deleted_keys_do_not_stay_listed() ->
     come_and_go(world, DEAD["before"][:200] + DEAD["after"][:200])
     commit(world, [Put(b"p/m%04d" % number, b"") for number in range(1_000)])
     assert len(list(world.space.versions.live.listed())) <= 4 * spans.SPAN_KEYS
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_splitting_and_joining_a_span_does_not_multiply_its_deletions() -> None:
+    world, keys = World(), [b"job/%03d" % number for number in range(100)]
+    for _ in range(10):
+        commit(world, [Put(key, b"") for key in keys])
+        commit(world, [Delete(key) for key in keys])
+        index_all(world)
+    assert 10 * len(keys) <= world.space.versions.live.deletions_between(b"", b"z") <= 2 * 10 * len(keys)
+
+
+def test_key_that_is_deleted_repeatedly_has_one_dead_range() -> None:
+    span = spans.Span(b"", b"", keys=[])
+    for revision in (1, 2, 3):
+        span.update([(b"lock", (0, revision, 0, 0, b"", 2))])
+    assert span.dead_ranges == [(b"lock", b"lock", 3, b"lock")]
+
+
+def test_spans_whose_starts_differ_by_trailing_zeros_have_sentinels_of_their_own() -> None:
+    sentinels = [spans.sentinel_key(start) for start in (b"a", b"a\0", b"a\0\0", b"a\1")]
+    assert sentinels == sorted(set(sentinels)) and all(map(spans.is_sentinel, sentinels))
 
 
 def test_listed_span_remembers_few_ranges_that_cover_all_its_deleted_keys() -> None:
