@@ -184,7 +184,12 @@ class _Stream:
         self._mark_behind(watch_id)
         await self._send(pb.WatchResponse(watch_id=watch_id, created=True))
         if spec.first < compacted:
-            await self._cancel(watch_id, compact_revision=max(compacted, view.space.compacted + 1))
+            await self._cancel(watch_id, compact_revision=max(compacted, self._oldest_start))
+
+    @property
+    def _oldest_start(self) -> int:
+        """The lowest revision at which a watch can start. A snapshot brings older versions, but no log."""
+        return self._backend.node.space.slots.oldest_tail + 1
 
     def _refusal(self, request: pb.WatchCreateRequest) -> str:
         if request.range_end not in (b"", b"\0") and (request.key or b"\0") >= request.range_end:
@@ -306,7 +311,7 @@ class _Stream:
             self._release_budget(watch)
             watch.delivered()
         except RevisionCompacted:
-            await self._cancel(watch_id, compact_revision=self._backend.node.space.compacted + 1)
+            await self._cancel(watch_id, compact_revision=self._oldest_start)
         except CallFailed as failure:
             await self._cancel(watch_id, cancel_reason=failure.text)
 

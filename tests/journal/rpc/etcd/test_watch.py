@@ -156,6 +156,27 @@ def test_watch_can_resume_at_the_reported_compact_revision_after_native_compacti
         assert next(stream).events[0].prev_kv.version == 3
 
 
+@on_a_node
+def test_watch_can_resume_at_the_reported_compact_revision_where_the_log_begins_after_the_history(node):
+    revisions = [node.etcd.put(b"a") for _ in range(4)]
+    trio.from_thread.run(node.here.call, methods.COMPACT, admin_pb2.CompactRequest(revision=revisions[0]))
+    hub, slots = node.here.node.tails, node.here.node.space.slots
+
+    def lose_the_log():  # as a snapshot does, whether it is installed or restored
+        slots.base = revisions[-1]
+        hub.reload(hub._log)
+
+    trio.from_thread.run_sync(lose_the_log)
+    for start in revisions:
+        with node.etcd.watch(key=b"a", start_revision=start) as stream:
+            _created, ended = next(stream), next(stream)
+            assert (ended.canceled, ended.compact_revision) == (True, revisions[-1] + 1)
+    node.etcd.put(b"a")
+    with node.etcd.watch(key=b"a", start_revision=ended.compact_revision) as stream:
+        next(stream)
+        assert next(stream).events[0].kv.version == 5
+
+
 @pytest.mark.usefixtures("quick_ticks")
 @on_a_node
 def test_call_that_requires_a_leader_fails_without_one(node, monkeypatch):
