@@ -232,6 +232,6 @@ class CallDispatcher(Protocol[Connected]):
         """Note up to ``more`` response bytes that a client has not read. If all clients together exceed the
         limit on unread bytes, disconnect the one with the most."""
 
-    def count_stream_bytes(self, more: int) -> None:
-        """Count ``more`` buffered stream bytes, in either direction, and fail streams if over the limit.
-        ``more`` is negative when they are released."""
+    def count_stream_bytes(self, connection: Connected, more: int) -> None:
+        """Note that a connection's buffered stream bytes, in either direction, have grown by ``more``, and
+        fail streams if over the limit. ``more`` is negative when they are released."""

@@ -286,7 +286,7 @@ class Connection(Http2End, asyncio.Protocol):
         call.held += more
         if call.is_paced:
             self.stream_bytes += more
-            self._dispatcher.count_stream_bytes(more)
+            self._dispatcher.count_stream_bytes(self, more)
         else:
             self._dispatcher.hold(call, more)
         return not call.is_over
@@ -401,7 +401,7 @@ class Connection(Http2End, asyncio.Protocol):
             self._unsent_bytes += len(unsent.data)
         else:
             self.stream_bytes += len(unsent.data)
-            self._dispatcher.count_stream_bytes(len(unsent.data))
+            self._dispatcher.count_stream_bytes(self, len(unsent.data))
 
     def _drop_unsent(self, stream: int) -> None:
         """Discard the response message that flow control has blocked on a stream, if any."""
@@ -413,7 +413,7 @@ class Connection(Http2End, asyncio.Protocol):
             self._unsent_bytes -= len(unsent.data)
         else:
             self.stream_bytes -= len(unsent.data)
-            self._dispatcher.count_stream_bytes(-len(unsent.data))
+            self._dispatcher.count_stream_bytes(self, -len(unsent.data))
 
     def _drop(self, call: Call) -> None:
         """End a call that the client has abandoned."""

@@ -151,6 +151,8 @@ class Dispatcher:
         self._expiry: asyncio.TimerHandle | None = None
         self._held_bytes = 0
         self._stream_bytes = 0
+        self._buffering: dict[ServedConnection, None] = {}
+        """The connections with ``stream_bytes``. The first has made no progress for the longest time."""
         self._unseen_bytes = 0  # response bytes added since the unread total was last computed
         self._answers: list[tuple[Call, Answer]] = []
         self._decompressor = Decompressor(edge.loop, request_bytes_max)
@@ -367,12 +369,20 @@ class Dispatcher:
         unsent = (connection.unread_bytes + connection.unflushed_bytes for connection in self._connections)
         return self._stream_bytes + sum(unsent)
 
-    def count_stream_bytes(self, more: int) -> None:
-        """While stream buffers exceed the limit, fail the largest stream of the connection with the most."""
+    def count_stream_bytes(self, connection: ServedConnection, more: int) -> None:
+        """While stream buffers exceed the limit, fail the largest stream of a connection with the most."""
         self._stream_bytes += more
+        if more < 0:
+            self._buffering.pop(connection, None)
+        if connection.stream_bytes:
+            self._buffering[connection] = None
         limit = self._edge.limits.direct_stream_bytes_max
         while more > 0 and self._stream_bytes > limit:
-            call = max(self._connections, key=lambda connection: connection.stream_bytes).largest_stream()
+            # A healthy reader may briefly hold the same message as many stalled ones, or a slightly larger.
+            nearly_most = 3 / 4 * max(holder.stream_bytes for holder in self._buffering)
+            call = next(
+                holder for holder in self._buffering if holder.stream_bytes >= nearly_most
+            ).largest_stream()
             self._fail(call, Overloaded("direct_stream_bytes_max", limit, RETRY_AFTER_MS))
             call.leave()
 

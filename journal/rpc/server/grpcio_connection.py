@@ -200,7 +200,7 @@ class GrpcioConnection:
 
     def _count_stream_bytes(self, more: int) -> None:
         self.stream_bytes += more
-        self._dispatcher.count_stream_bytes(more)
+        self._dispatcher.count_stream_bytes(self, more)
 
     def _drop(self, call: _GrpcioCall) -> None:
         """Release a call's response, and cancel its handler if the client has abandoned it."""

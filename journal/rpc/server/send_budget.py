@@ -11,17 +11,24 @@ Other clients must not wait for those expiries. So half of the budget is for *la
 has one, and a reader stays in its lane until its message is taken. A connection that has stalled thus draws
 only on the other half, however many streams it has. Readers that wait there are served round-robin by
 connection, and move to their connection's lane when that becomes free.
+
+Many connections may stall at once, as when a rack is cut off, and fill the lanes again and again. So if a
+share expires while no lane is moving, the next ones expire much sooner, until nobody waits. Always expiring
+them that soon would overrun a crowd of healthy readers on a slower link.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from math import inf
 from typing import Final
 
 SMALL_BYTES: Final = 32 * 1024
 """Messages up to this size need no share."""
 STALLED_S: Final = 1.0
+CROWD_SPEEDUP: Final = 32
+"""Shares expire this many times sooner while a crowd of stalled connections holds up the lanes."""
 BUDGET_DIVISOR: Final = 4
 """Each budget is this fraction of ``direct_stream_bytes_max``."""
 
@@ -35,7 +42,8 @@ class SendBudget:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, bytes_max: int) -> None:
         self._loop = loop
-        self._for_lanes, self._for_others = _Pool(loop, bytes_max // 2), _Pool(loop, bytes_max // 2)
+        self._for_lanes = _Pool(loop, bytes_max // 2, CROWD_SPEEDUP)
+        self._for_others = _Pool(loop, bytes_max // 2, 1)
         self._lanes: dict[str, object] = {}  # the reader in each connection's lane
 
     def admit(self, reader: object, connection: str, size: int) -> bool:
@@ -72,11 +80,14 @@ class SendBudget:
 class _Pool:
     """Shares of at most ``bytes_max`` in all, or a single share, and the readers that wait for one."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, bytes_max: int) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, bytes_max: int, crowd_speedup: int) -> None:
         self._loop = loop
         self._bytes_max = bytes_max
+        self._crowd_speedup = crowd_speedup
+        self._is_crowd_stalled = False
+        self._returned_at = -inf  # when a share was last returned before it expired
         self._bytes = 0
-        self._shares: OrderedDict[object, tuple[int, float]] = OrderedDict()  # size and expiry, oldest first
+        self._shares: OrderedDict[object, tuple[int, float]] = OrderedDict()  # size and time, oldest first
         self._waiting: OrderedDict[str, OrderedDict[object, _Request]] = OrderedDict()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -101,6 +112,7 @@ class _Pool:
     def release(self, reader: object, connection: str) -> None:
         if reader in self._shares:
             self._free(reader)
+            self._returned_at = self._loop.time()
         elif reader in self._waiting.get(connection, ()):
             self._withdraw(reader, connection)
         else:
@@ -111,7 +123,7 @@ class _Pool:
         return not self._shares or self._bytes + size <= self._bytes_max
 
     def _grant(self, reader: object, size: int) -> None:
-        self._shares[reader] = size, self._loop.time() + STALLED_S
+        self._shares[reader] = size, self._loop.time()
         self._bytes += size
 
     def _free(self, reader: object) -> None:
@@ -127,17 +139,30 @@ class _Pool:
             connection, readers = next(iter(self._waiting.items()))
             reader, (size, granted) = next(iter(readers.items()))
             if not self._fits(size):
-                stalled, (_size, expiry) = next(iter(self._shares.items()))
-                if expiry > self._loop.time():
-                    self._timer = self._timer or self._loop.call_at(expiry, self._on_expiry)
+                if not self._expire_oldest():
                     return
-                self._free(stalled)
                 continue
             self._waiting.move_to_end(connection)
             self._withdraw(reader, connection)
             if not granted.done():
                 self._grant(reader, size)
                 granted.set_result(None)
+        self._is_crowd_stalled = False
+
+    def _expire_oldest(self) -> bool:
+        """Free the oldest share and return True if it has expired. Otherwise serve again when it does."""
+        reader, (_size, granted_at) = next(iter(self._shares.items()))
+        now = self._loop.time()
+        expiry = granted_at + STALLED_S / (self._crowd_speedup if self._is_crowd_stalled else 1)
+        if expiry > now:
+            if self._timer is None or self._timer.when() > expiry:
+                if self._timer is not None:
+                    self._timer.cancel()
+                self._timer = self._loop.call_at(expiry, self._on_expiry)
+            return False
+        self._is_crowd_stalled |= now - self._returned_at >= STALLED_S / 2
+        self._free(reader)
+        return True
 
     def _on_expiry(self) -> None:
         self._timer = None

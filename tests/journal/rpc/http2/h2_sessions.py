@@ -543,7 +543,7 @@ class ServerSession(Session):
     def hold(self, call: Call, more: int) -> None:
         self._held_bytes += more
 
-    def count_stream_bytes(self, more: int) -> None:
+    def count_stream_bytes(self, _connection: object, more: int) -> None:
         self._stream_bytes += more
 
     def opened(self, connection: Connection) -> bool:

@@ -64,6 +64,35 @@ async def test_connection_that_reads_never_waits_for_those_that_have_stalled(_sh
 
 
 @on_virtual_time
+async def test_crowd_that_stalls_at_once_delays_a_reader_briefly_and_later_ones_get_their_time(
+    _shares, clock
+):
+    budget = full_budget()
+    for reader in range(60):
+        budget.wait(reader, f"{reader}", MB)
+    await budget.wait("reads", "reads", MB)
+    assert clock.now <= 2 * STALLED_S
+    await asyncio.gather(*[budget.wait(name, name, MB) for name in "xy"])
+    assert clock.now > 2.5 * STALLED_S
+
+
+@on_virtual_time
+async def test_one_stalled_connection_does_not_hurry_a_crowd_that_reads_slowly(_shares, clock):
+    async def send(reader):
+        await budget.wait(reader, reader, MB)
+        sending.append(reader)
+        assert len(sending) <= 2
+        await asyncio.sleep(0.4 * STALLED_S)
+        sending.remove(reader)
+        budget.release(reader, reader)
+
+    budget, sending = full_budget(), []
+    budget.release("b", "b")
+    await asyncio.gather(*[send(f"{number}") for number in range(20)])
+    assert clock.now > 4 * STALLED_S
+
+
+@on_virtual_time
 async def test_reader_that_leaves_while_waiting_takes_no_share(_shares, _clock):
     budget = full_budget()
     budget.wait("gone", "c", MB)

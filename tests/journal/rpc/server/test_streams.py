@@ -138,11 +138,26 @@ async def test_node_buffers_only_one_message_for_a_stream_that_is_not_read() -> 
                     last = tail_message.last
 
 
-def a_tail(stream: int) -> bytes:
-    request = pb.TailRequest().SerializeToString()
+def a_tail(stream: int, after: int = 0) -> bytes:
+    request = pb.TailRequest(after=after).SerializeToString()
     return frame(HEADERS, frames.END_HEADERS, stream, headers_of(methods.TAIL.path, "h:1", ())) + frame(
         DATA, frames.END_STREAM, stream, frames.message_prefix(len(request)) + request
     )
+
+
+@guest
+async def test_over_the_total_stream_buffer_limit_the_longest_stalled_of_similar_consumers_loses() -> None:
+    async with served(edge=EdgeLimits(direct_stream_bytes_max=150_000)) as here:
+        begin = frames.PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+        await here.put(b"k", bytes(100_000))
+        async with client_of(here, begin) as stalled, client_of(here, begin) as fresh:
+            await stalled.send(a_tail(1))
+            assert [(await stalled.frame())[0] for _ in range(2)] == [HEADERS, DATA]
+            await fresh.send(a_tail(1, after=here.node.space.revision))
+            await here.put(b"l", bytes(105_000))
+            await eventually(lambda: here.node.counters.limits_hit["direct_stream_bytes_max"])
+            [left] = [one.stream_bytes for one in other_connections(here) if one.stream_bytes]
+            assert left > 105_000
 
 
 @guest
