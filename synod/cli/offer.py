@@ -12,7 +12,7 @@ from api.files.json_text import decode
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.connection import NotTrusted
 from journal.errors import InvalidRequest, JournalError, PermissionDenied, SpaceFull, Unavailable
-from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX
+from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX
 from journal.offers import Delete, Offer, Put, Reason, Rejected, Verdict
 from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import (
@@ -113,16 +113,25 @@ def in_order(offers: Sequence[Offer]) -> Iterator[Sequence[Offer]]:
     yield together
 
 
+_LIMIT_ADVICE = {
+    "FOLD_DELETE_RANGE_KEYS_MAX": (
+        f"A range or prefix may delete at most {FOLD_DELETE_RANGE_KEYS_MAX:,} keys: narrow it."
+    ),
+    "FOLD_SCAN_RECORDS_MAX": (
+        f"The range has over {FOLD_SCAN_RECORDS_MAX:,} keys, counting deleted ones. Narrow it, or retry in a"
+        " minute if the leader has just been upgraded or replaced: it may still be indexing."
+    ),
+}
+
+
 def failed(verdict: Verdict | JournalError) -> CommandFailed:
     """Return the fault that stands for a verdict which is not a revision."""
     if isinstance(verdict, Rejected):
         advice = "Read the current values and retry."
         if verdict.reason is Reason.LIMIT:
-            advice = "Do less at once: docs/reference/options.md has the limits."
-            if verdict.field == "FOLD_DELETE_RANGE_KEYS_MAX":
-                advice = (
-                    f"A range or prefix may delete at most {FOLD_DELETE_RANGE_KEYS_MAX:,} keys: narrow it."
-                )
+            advice = _LIMIT_ADVICE.get(
+                verdict.field, "Do less at once: docs/reference/options.md has the limits."
+            )
         return rejected(f"rejected: {verdict}", f"Nothing was changed. {advice}")
     if isinstance(verdict, InvalidRequest):
         return misuse(str(verdict))

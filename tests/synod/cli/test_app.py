@@ -248,4 +248,6 @@ def test_a_write_that_cannot_succeed_says_what_else_to_do():
     assert "Do less at once" in failed(Rejected(Reason.LIMIT, "mutations")).hint
     too_many = Rejected(Reason.LIMIT, "mutations[0]", field="FOLD_DELETE_RANGE_KEYS_MAX")
     assert "at most 10,000 keys" in failed(too_many).hint
+    too_long = Rejected(Reason.LIMIT, "mutations[0]", field="FOLD_SCAN_RECORDS_MAX")
+    assert "100,000 keys, counting deleted ones" in failed(too_long).hint
     assert "Free space on the disks" in failed(SpaceFull(1, 0, 1)).hint
