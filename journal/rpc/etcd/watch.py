@@ -303,6 +303,7 @@ class _Stream:
                         await granted  # clients expect no other response between fragments
                     watcher.is_idle, is_mid_revision = False, response.fragment
                     await self._conversation.write(self._encode(watch_id, response))
+                    budget.note_taken(watch, connection)
                 if rest is None:
                     break
                 if not is_mid_revision:

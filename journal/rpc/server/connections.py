@@ -9,6 +9,7 @@ limit's name. So leaked connections lock nobody out, and busy ones lock out only
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from functools import partial
 from typing import Protocol, cast
 
@@ -126,3 +127,15 @@ def _is_idle(connection: ServedConnection) -> bool:
 
 def _evict(connection: ServedConnection) -> None:
     connection.evict(f"{LIMIT} is reached: connect again")
+
+
+def greedy_or_stalled(buffering: Collection[ServedConnection], bytes_max: int) -> ServedConnection:
+    """Return the connection that loses a stream because all together buffer over ``bytes_max``. The first
+    of ``buffering`` has made no progress for the longest time.
+
+    A healthy reader may briefly hold more than each of many stalled ones. So size counts for little, unless
+    some connection takes a large part of the limit.
+    """
+    most = max(connection.stream_bytes for connection in buffering)
+    enough = most * (3 / 4 if most > bytes_max / 8 else 1 / 8)
+    return next(connection for connection in buffering if connection.stream_bytes >= enough)

@@ -25,7 +25,7 @@ from journal.rpc.http2.server import LINGER_S
 from journal.rpc.http2.streams import Http2BidiStream, ResponseWriter
 from journal.rpc.methods import Method
 from journal.rpc.pb.journal_pb2 import LeaseKeepAliveReply
-from journal.rpc.server.connections import LIMIT, Connections, ServedConnection
+from journal.rpc.server.connections import LIMIT, Connections, ServedConnection, greedy_or_stalled
 from journal.rpc.server.dialect import BridgedStream, Http1
 from journal.rpc.server.edge import BidiStream, Edge, Writer, decoded
 from journal.rpc.server.generic import HEALTH_CHECK
@@ -370,7 +370,7 @@ class Dispatcher:
         return self._stream_bytes + sum(unsent)
 
     def count_stream_bytes(self, connection: ServedConnection, more: int) -> None:
-        """While stream buffers exceed the limit, fail the largest stream of a connection with the most."""
+        """While stream buffers exceed the limit, fail a stream of a greedy or stalled connection."""
         self._stream_bytes += more
         if more < 0:
             self._buffering.pop(connection, None)
@@ -378,11 +378,7 @@ class Dispatcher:
             self._buffering[connection] = None
         limit = self._edge.limits.direct_stream_bytes_max
         while more > 0 and self._stream_bytes > limit:
-            # A healthy reader may briefly hold the same message as many stalled ones, or a slightly larger.
-            nearly_most = 3 / 4 * max(holder.stream_bytes for holder in self._buffering)
-            call = next(
-                holder for holder in self._buffering if holder.stream_bytes >= nearly_most
-            ).largest_stream()
+            call = greedy_or_stalled(self._buffering, limit).largest_stream()
             self._fail(call, Overloaded("direct_stream_bytes_max", limit, RETRY_AFTER_MS))
             call.leave()
 

@@ -103,7 +103,7 @@ class EdgeLimits:
     """Unread replies on all connections; past it the slowest reader is disconnected."""
     direct_stream_bytes_max: int = 64 * 1024 * 1024
     """Buffered stream messages: tails and scans to clients, and submissions to the node. Past it, a client
-    loses its largest stream: of those that hold about the most, the one that has stalled longest."""
+    loses its largest stream: of those that hold much, the one that has stalled longest."""
     etcd_response_bytes_max: int = 64 * 1024 * 1024
     """One response of etcd's KV service; a Range with a limit ends its page at half of this. Keep
     ``direct_unread_bytes_max`` at twice this or more, as ``--etcd-response-mib`` does."""

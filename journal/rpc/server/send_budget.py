@@ -12,9 +12,9 @@ has one, and a reader stays in its lane until its message is taken. A connection
 only on the other half, however many streams it has. Readers that wait there are served round-robin by
 connection, and move to their connection's lane when that becomes free.
 
-Many connections may stall at once, as when a rack is cut off, and fill the lanes again and again. So if a
-share expires while no lane is moving, the next ones expire much sooner, until nobody waits. Always expiring
-them that soon would overrun a crowd of healthy readers on a slower link.
+Many connections may stall at once, as when a rack is cut off, and fill the lanes again and again. So if that
+has gone on for ``CROWD_PATIENCE_S``, shares expire much sooner, until nobody waits. That would overrun
+readers on slow links, so the count starts again whenever a message is taken after its share has expired.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from typing import Final
 SMALL_BYTES: Final = 32 * 1024
 """Messages up to this size need no share."""
 STALLED_S: Final = 1.0
+CROWD_PATIENCE_S: Final = 2.0
+"""Counted from the first expiry."""
 CROWD_SPEEDUP: Final = 32
 """Shares expire this many times sooner while a crowd of stalled connections holds up the lanes."""
 BUDGET_DIVISOR: Final = 4
@@ -63,6 +65,11 @@ class SendBudget:
         pool.enqueue(reader, connection, (size, granted))
         return granted
 
+    def note_taken(self, reader: object, connection: str) -> None:
+        """Note that the transport has taken a message of ``reader``."""
+        if self._lanes.get(connection) == reader and reader not in self._for_lanes:
+            self._for_lanes.expiring_since = inf
+
     def release(self, reader: object, connection: str) -> None:
         """Return the share of ``reader``, if it has one or waits for one."""
         if self._lanes.get(connection) != reader:
@@ -84,8 +91,8 @@ class _Pool:
         self._loop = loop
         self._bytes_max = bytes_max
         self._crowd_speedup = crowd_speedup
-        self._is_crowd_stalled = False
-        self._returned_at = -inf  # when a share was last returned before it expired
+        self.expiring_since = inf
+        """The first expiry since nobody waited, or since a reader proved to be only slow."""
         self._bytes = 0
         self._shares: OrderedDict[object, tuple[int, float]] = OrderedDict()  # size and time, oldest first
         self._waiting: OrderedDict[str, OrderedDict[object, _Request]] = OrderedDict()
@@ -112,7 +119,6 @@ class _Pool:
     def release(self, reader: object, connection: str) -> None:
         if reader in self._shares:
             self._free(reader)
-            self._returned_at = self._loop.time()
         elif reader in self._waiting.get(connection, ()):
             self._withdraw(reader, connection)
         else:
@@ -147,20 +153,21 @@ class _Pool:
             if not granted.done():
                 self._grant(reader, size)
                 granted.set_result(None)
-        self._is_crowd_stalled = False
+        self.expiring_since = inf
 
     def _expire_oldest(self) -> bool:
         """Free the oldest share and return True if it has expired. Otherwise serve again when it does."""
         reader, (_size, granted_at) = next(iter(self._shares.items()))
         now = self._loop.time()
-        expiry = granted_at + STALLED_S / (self._crowd_speedup if self._is_crowd_stalled else 1)
+        is_crowd_stalled = now >= self.expiring_since + CROWD_PATIENCE_S
+        expiry = granted_at + STALLED_S / (self._crowd_speedup if is_crowd_stalled else 1)
         if expiry > now:
             if self._timer is None or self._timer.when() > expiry:
                 if self._timer is not None:
                     self._timer.cancel()
                 self._timer = self._loop.call_at(expiry, self._on_expiry)
             return False
-        self._is_crowd_stalled |= now - self._returned_at >= STALLED_S / 2
+        self.expiring_since = min(self.expiring_since, now)
         self._free(reader)
         return True
 

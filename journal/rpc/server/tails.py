@@ -179,6 +179,7 @@ class Tails:
             message = self._message(waiter.sent, last, body)
             self._progress.note_sent(waiter, last)
             await writer.write(message)
+            budget.note_taken(writer, writer.caller.address)
         self._release_budget(writer)
         if not pieces and waiter.sent < read_to and waiter.has_waited:
             message = self._message(waiter.sent, read_to)

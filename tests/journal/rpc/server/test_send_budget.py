@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from journal.rpc.server.send_budget import SMALL_BYTES, STALLED_S, SendBudget
+from journal.rpc.server.send_budget import CROWD_PATIENCE_S, SMALL_BYTES, STALLED_S, SendBudget
 from tests.journal.rpc.server.test_shares import on_virtual_time
 
 MB = 2**20
@@ -71,25 +71,24 @@ async def test_crowd_that_stalls_at_once_delays_a_reader_briefly_and_later_ones_
     for reader in range(60):
         budget.wait(reader, f"{reader}", MB)
     await budget.wait("reads", "reads", MB)
-    assert clock.now <= 2 * STALLED_S
+    assert clock.now <= CROWD_PATIENCE_S + 2 * STALLED_S
     await asyncio.gather(*[budget.wait(name, name, MB) for name in "xy"])
-    assert clock.now > 2.5 * STALLED_S
+    assert clock.now > CROWD_PATIENCE_S + 2.5 * STALLED_S
 
 
 @on_virtual_time
-async def test_one_stalled_connection_does_not_hurry_a_crowd_that_reads_slowly(_shares, clock):
+async def test_crowd_that_reads_slowly_is_not_taken_for_a_stalled_one(_shares, _clock):
     async def send(reader):
         await budget.wait(reader, reader, MB)
         sending.append(reader)
-        assert len(sending) <= 2
-        await asyncio.sleep(0.4 * STALLED_S)
+        assert len(sending) <= 4
+        await asyncio.sleep(1.7 * STALLED_S)
         sending.remove(reader)
+        budget.note_taken(reader, reader)
         budget.release(reader, reader)
 
     budget, sending = full_budget(), []
-    budget.release("b", "b")
-    await asyncio.gather(*[send(f"{number}") for number in range(20)])
-    assert clock.now > 4 * STALLED_S
+    await asyncio.gather(*[send(f"{number}") for number in range(40)])
 
 
 @on_virtual_time

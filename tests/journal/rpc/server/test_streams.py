@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -17,6 +18,7 @@ from journal.rpc.http2 import frames
 from journal.rpc.http2.client import headers_of
 from journal.rpc.http2.frames import DATA, HEADERS, RST_STREAM, Code, frame
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server.connections import greedy_or_stalled
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
 from journal.util.transports import TRANSPORTS
@@ -145,19 +147,27 @@ def a_tail(stream: int, after: int = 0) -> bytes:
     )
 
 
+@pytest.mark.parametrize(("sizes", "loser"), [([10, 30], 1), ([28, 30], 0), ([1, 4, 4, 10], 1)])
+def test_stream_is_taken_from_a_greedy_connection_or_else_from_the_longest_stalled(sizes, loser) -> None:
+    buffering = [SimpleNamespace(stream_bytes=size) for size in sizes]
+    assert greedy_or_stalled(buffering, 100) is buffering[loser]
+
+
 @guest
-async def test_over_the_total_stream_buffer_limit_the_longest_stalled_of_similar_consumers_loses() -> None:
-    async with served(edge=EdgeLimits(direct_stream_bytes_max=150_000)) as here:
-        begin = frames.PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+async def test_over_the_total_stream_buffer_limit_the_longest_stalled_consumer_loses() -> None:
+    begin = frames.PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+    async with (
+        served(edge=EdgeLimits(direct_stream_bytes_max=150_000)) as here,
+        client_of(here, begin) as stalled,
+        client_of(here, begin) as fresh,
+    ):
         await here.put(b"k", bytes(100_000))
-        async with client_of(here, begin) as stalled, client_of(here, begin) as fresh:
-            await stalled.send(a_tail(1))
-            assert [(await stalled.frame())[0] for _ in range(2)] == [HEADERS, DATA]
-            await fresh.send(a_tail(1, after=here.node.space.revision))
-            await here.put(b"l", bytes(105_000))
-            await eventually(lambda: here.node.counters.limits_hit["direct_stream_bytes_max"])
-            [left] = [one.stream_bytes for one in other_connections(here) if one.stream_bytes]
-            assert left > 105_000
+        await stalled.send(a_tail(1))
+        assert [(await stalled.frame())[0] for _ in range(2)] == [HEADERS, DATA]
+        await fresh.send(a_tail(1, after=here.node.space.revision))
+        await here.put(b"l", bytes(105_000))
+        await eventually(lambda: here.node.counters.limits_hit["direct_stream_bytes_max"])
+        assert max(one.stream_bytes for one in other_connections(here)) > 105_000
 
 
 @guest
