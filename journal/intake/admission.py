@@ -148,7 +148,7 @@ class Admission:
         self._inflight: dict[Slot, Proposal] = {}
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[_Part]] = {}
-        self._worthwhile: set[int] = set()  # the cache of ``count_tombstones``
+        self._worthwhile: set[bytes] = set()  # the cache of ``count_tombstones``
         self._is_held = False
         """True while the first queued offer must wait for an in-flight entry to be folded."""
         self.failed: deque[tuple[Submission, JournalError]] = deque()

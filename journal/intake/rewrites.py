@@ -59,7 +59,7 @@ RawOffer = tuple[Any, ...]
 Ranges = Sequence[Sequence[bytes]]
 
 
-def count_tombstones(offer: RawOffer, space: Space, worthwhile: set[int]) -> Steps[tuple[bool, int]]:
+def count_tombstones(offer: RawOffer, space: Space, worthwhile: set[bytes]) -> Steps[tuple[bool, int]]:
     """Return (whether a raw offer is worth rewriting, the work of finding out).
 
     Counting costs more than the rewrite of an empty range. So ``worthwhile`` caches hashes of the ranges that
@@ -72,7 +72,7 @@ def count_tombstones(offer: RawOffer, space: Space, worthwhile: set[int]) -> Ste
         ranges += offer[4]
     if not ranges:
         return False, 0
-    if (digest := hash((space.compacted, *ranges))) in worthwhile:
+    if (digest := sha256(msgpack.packb([space.compacted, *ranges])).digest()) in worthwhile:
         return True, 0
     steps = _has_tombstones(ranges, space, TOMBSTONES_MIN)
     has_many, work = yield from _bounded(steps, FOLD_SCAN_RECORDS_MAX)

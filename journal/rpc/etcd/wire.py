@@ -1,4 +1,4 @@
-"""Responses that are put together from encoded pieces, since protobuf merges concatenated messages. PURE."""
+"""Responses that are put together from encoded pieces, since protobuf merges concatenated messages."""
 
 from __future__ import annotations
 

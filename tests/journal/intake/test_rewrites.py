@@ -169,7 +169,7 @@ def test_rows_visited_do_not_grow_with_the_tombstones(kind: str, monkeypatch: py
 
 def test_tombstones_are_counted_once_until_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rewrites, "WORTHWHILE_MAX", 1)
-    leader, worthwhile = aged(), set[int]()
+    leader, worthwhile = aged(), set[bytes]()
 
     def counted(offer: Offer = CLEAR) -> tuple[bool, int]:
         [raw] = unpack_batch(batch(offer), LIMITS).offers
