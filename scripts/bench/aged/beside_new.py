@@ -78,10 +78,10 @@ async def _compacted(bench: Bench, old: Bench) -> list[Result]:
 @asynccontextmanager
 async def _journal(bench: Bench) -> AsyncIterator[Journal]:
     config = ClientConfig(timeout_s=past.PATIENCE_S)
-    # Reads go to the first endpoint, and one that follows a write is slower at a follower.
-    endpoints = sorted(bench.cluster.endpoints, key=(await bench.leader_endpoint()).__ne__)
     with bench.cluster.as_operator():
-        async with connect(endpoints, cluster=bench.cluster.cluster_id, config=config) as journal:
+        async with connect(
+            bench.cluster.endpoints, cluster=bench.cluster.cluster_id, config=config
+        ) as journal:
             yield journal
 
 
