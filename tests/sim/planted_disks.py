@@ -19,6 +19,7 @@ from journal.paxos.leader import Leadership
 from journal.paxos.membership import Membership
 from journal.snapshots import serve
 from journal.snapshots.records import FAMILIES, walk
+from journal.space import spans
 from journal.space.slots import Slots
 from journal.space.unstored import DeferredWrites
 from journal.space.versions import Versions
@@ -117,6 +118,19 @@ def deferred_writes_are_lost_on_restart(patch: pytest.MonkeyPatch) -> None:
 @mutant(100, "flush_interval_s=0.01", "crash_s=0.3")
 def the_index_misses_the_changes_since_it_was_stored(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("journal.space.live.LiveKeys.catch_up", lambda self, records: None)
+
+
+@mutant(20, "scenarios=queue")
+def each_piece_of_a_span_inherits_all_its_deletions(patch: pytest.MonkeyPatch) -> None:
+    def divided(span: spans.Span, *, may_list: bool) -> list[spans.Span]:
+        pieces = original(span, may_list=may_list)
+        for piece in pieces:
+            if piece.keys is not None:
+                piece.dead = span.dead
+        return pieces
+
+    original = spans.divided
+    patch.setattr(spans, "divided", divided)
 
 
 @mutant(200, "log_slots_retained=1", "retain_revisions=1", "late_bytes=16777216")

@@ -77,7 +77,7 @@ def test_invariants_hold_while_the_leader_rewrites_offers(monkeypatch: pytest.Mo
 EVERYTHING = (
     *("members_s=0.5", "damage_s=0.8", "full_disk_s=1.5", "outage_s=1", "crash_s=1", "power_s=2", "nodes=3"),
     *("log_slots_retained=1", "retain_revisions=1", "storm_s=3", "lull=0.3"),
-    "scenarios=lock,quiet,leases,one_shots,etcd,long_folds",
+    "scenarios=lock,quiet,leases,one_shots,etcd,long_folds,queue",
 )
 
 

@@ -8,6 +8,7 @@ end, by ``synod.history``.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
@@ -25,8 +26,10 @@ from journal.paxos.config import FAR_BYTES_MAX, FAR_SLOTS_MAX
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Accept, Accepted, Envelope, Promise
 from journal.recipes import Held
-from journal.space import Folded
+from journal.space import Folded, Space
 from journal.space.range_set import between
+from journal.space.record import VERSION
+from journal.space.spans import DELETION_BYTES
 from journal.space.work import Steps
 from journal.storage.records import ACCEPTED, PROMISED, number_key
 from journal.types import Ballot, NodeId, Revision, Slot
@@ -41,7 +44,44 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 _BALLOT_BYTES = 12
+_RECORD_OVERHEAD_BYTES = 128
+"""No stored version in a run is longer than its value by more than this."""
 EXPIRED_LABEL = "lease "
+
+
+class Deletions:
+    """The deletions that were folded, in the units of ``Span.dead``, the index's estimate of them."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._value_bytes: dict[bytes, int] = {}
+        """For every key that was ever changed, the size of its last value."""
+        self._keys: set[bytes] = set()
+        """The keys that were ever deleted."""
+        self._replayed: Counter[int] = Counter()
+        """By node: the deletions that its starts may have counted again. Each replays a key at most once."""
+
+    def folded(self, slot_commits: Sequence[Commit], space: Space) -> None:
+        """Count the keys that a slot left deleted or created again, and the large values that they lost."""
+        weights: dict[bytes, int] = {}
+        for change in (change for commit in slot_commits for change in commit.changes):
+            if change.key in self._value_bytes or change.value is None:
+                lost_bytes = self._value_bytes.get(change.key, 0) + _RECORD_OVERHEAD_BYTES
+                weights[change.key] = weights.get(change.key, 0) + lost_bytes // DELETION_BYTES
+            self._value_bytes[change.key] = len(change.value or b"")
+        for key, weight in weights.items():
+            # A commit that deletes a key and creates it again shows only a put; its version tells.
+            if space.versions.current(key)[VERSION] <= 1:
+                self._count += 1 + weight
+                self._keys.add(key)
+
+    def started(self, number: int) -> None:
+        self._replayed[number] += len(self._keys)
+
+    def limit_at(self, number: int) -> int:
+        """Return the most that the spans of node ``number`` may count. A deletion can cause a reindexing,
+        which leaves one more in the count (``spans.unindexed``)."""
+        return 2 * (self._count + self._replayed[number])
 
 
 class Watch:
@@ -63,6 +103,7 @@ class Watch:
         self.applied = 0
         self.live_keys: set[bytes] = set()
         """The keys that exist after the last of ``commits``."""
+        self._deletions = Deletions()
         self.memberships: list[tuple[int, Membership]] = []
         """Pairs of (first slot in effect, membership) from the folded entries, oldest first."""
         self.leases: dict[int, Lease] = {}
@@ -96,6 +137,7 @@ class Watch:
                 f"node {number} stands at slot {space.applied}, revision {space.revision}, chain"
                 f" {space.chain.hex()[:12]}, where the others have {there}",
             )
+        self._deletions.started(number)
         self._recovered[number] = len(node.parts.core._acceptor.log)
         if life.host.has_lost_promises:
             return  # it has lost its promises; ``admitted_peer`` checks that no peer admits it
@@ -305,7 +347,9 @@ class Watch:
             world.recorder.invoke(
                 "operator", world.recorder.number(), "compact", revision=unpack_compaction(entry)
             )
-        for commit in commits(slot, entry, folded.outcome):
+        slot_commits = commits(slot, entry, folded.outcome)
+        self._deletions.folded(slot_commits, life.node.space)
+        for commit in slot_commits:
             if commit.revision != len(self.commits) + 1:
                 world.violate("revisions are dense", f"revision {commit.revision} in slot {slot}")
                 return
@@ -390,11 +434,20 @@ class Watch:
                 return
 
     def _check_index(self, node: Node) -> None:
-        """Check that a node that has folded everything lists exactly the live keys of its listed spans."""
+        """Check that a node that has folded everything lists exactly the live keys of its listed spans, and
+        that its count of deletions is in proportion to those that were folded."""
         if node.space.revision != len(self.commits) or node.space._is_broken:
             return
-        keys = sorted(self.live_keys)
-        for span in node.space.versions.live._spans:
+        keys, spans = sorted(self.live_keys), node.space.versions.live._spans
+        counted = sum(span.dead for span in spans)
+        # A span of unknown contents counts one deletion, so that it is reindexed.
+        limit = self._deletions.limit_at(node.config.node) + len(spans)
+        if counted > limit:
+            self._world.violate(
+                "the index's count does not outgrow the deletions",
+                f"node {node.config.node} counts {counted}, expected at most {limit}",
+            )
+        for span in spans:
             if span.keys is not None and span.keys != between(keys, span.start, span.end):
                 self._world.violate("the index lists the live keys", f"node {node.config.node}: {span}")
 

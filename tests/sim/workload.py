@@ -29,6 +29,7 @@ from journal.offers import (
     SetRemove,
     prefix_range,
 )
+from journal.space import spans
 from journal.types import Revision
 from synod.history.client import RecordingClient, commit_json, record_json, text
 from synod.history.record import Recorder
@@ -291,6 +292,21 @@ async def run_range_deleter(world: World, place: int) -> None:
             for _ in range(3):
                 await world.sleep(rng.random() * 0.3)
                 await client.get(BULK_KEYS, rng.choice((LOCAL, LOCAL, LINEARIZABLE)))
+
+
+async def run_queue(world: World, place: int) -> None:
+    """Fill and drain a queue, and read it meanwhile, until cancelled. It grows long enough for the index of
+    live keys to split its listed spans, which are joined again as it shrinks."""
+    rng = world.rng("queue")
+    keys = [b"queue/%02d" % number for number in range(3 * spans.SPAN_KEYS + 2)]
+    async with connect_client(world, place) as journal:
+        client = RecordingClient(journal, world.recorder, f"c{-place}")
+        while True:
+            await client.offer(Offer(tuple(Put(key, b"job") for key in keys)))
+            await client.offer(Offer(tuple(map(Delete, rng.sample(keys, len(keys) // 2)))))
+            await client.scan(*prefix_range(b"queue/"), rng.choice((LOCAL, LINEARIZABLE)))
+            await client.offer(Offer((DeleteRange(*prefix_range(b"queue/")),)))
+            await world.sleep(rng.random() * 0.3)
 
 
 async def follow(
