@@ -668,15 +668,31 @@ class Space:
         return self.versions.is_compacting(self.compacted)
 
     def index_step(self) -> list[Write]:
-        """Do some background work for the index of live keys. Store the result like ``compact_step``'s."""
+        """Reindex some keys, if the index of live keys needs it. Store the result like ``compact_step``'s."""
         assert not self._is_broken, "a slot is being folded"
-        self.versions.index_step()
+        if self.is_indexing:
+            self.versions.live.reindex()
+            self.versions.trim()
         return self.versions.live.writes(self.revision) if self.applied else []
 
     @property
     def is_indexing(self) -> bool:
         """True while ``index_step`` has work left."""
-        return self.versions.is_indexing
+        return self.versions.live.needs_reindex
+
+    def copy_step(self, bytes_max: float) -> tuple[list[Write], int]:
+        """Copy a span that waits for it (``copies``), unless all copies might then exceed ``bytes_max``.
+        Return (writes to store like ``compact_step``'s, the bytes read)."""
+        assert not self._is_broken, "a slot is being folded"
+        live = self.versions.live
+        size = self.versions.copy_span(self.revision, bytes_max) if live.spans_to_copy else 0
+        return live.writes(self.revision), size
+
+    def drop_copies(self, bytes_max: float) -> list[Write]:
+        """Delete some copies, if all exceed ``bytes_max``. Store the result like ``compact_step``'s."""
+        assert not self._is_broken, "a slot is being folded"
+        self.versions.live.drop_copies(bytes_max)
+        return self.versions.live.writes(self.revision)
 
 
 def _without(repeated: set[int], decided: list[T]) -> list[T]:

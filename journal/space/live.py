@@ -2,8 +2,9 @@
 
 An iterator pays for every key that was deleted in its range: for the tombstone until compaction removes it,
 and then for LevelDB's deletion marker. So where deletions are common, a *span* of the key space lists its
-live keys (``spans``), and reads look those up one by one. Elsewhere nothing is listed: creating a key costs
-the index nothing, and reads iterate. A read of the recent past adds the keys that changed since (``recent``).
+live keys (``spans``), and reads find those in the cache, or in a copy of the span (``copies``). Elsewhere
+nothing is listed: creating a key costs the index nothing, and reads iterate. A read of the recent past adds
+the keys that changed since (``recent``).
 
 The index is derived and local to a node. It is in no snapshot, and no result depends on it.
 
@@ -24,18 +25,19 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Final
 
 from journal.errors import RecordDamaged
-from journal.space import spans
+from journal.space import copies, spans
 from journal.space.range_set import between
 from journal.space.recent import RecentKeys
-from journal.space.record import CREATED, PAYLOAD, Stored, Superseded
-from journal.space.spans import Header, Row, Span
+from journal.space.record import CREATED, MODIFIED, PAYLOAD, Stored, Superseded
+from journal.space.spans import Copy, Header, Row, Span
 from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
-from journal.storage.records import SPANS, family_end, with_checksum
+from journal.storage.records import SPANS, family_end
 from journal.storage.state import State
 
 LISTED_BYTES_MAX: Final = 128 * 1024 * 1024
@@ -54,6 +56,7 @@ REINDEX_ROWS_PER_DELETION: Final = 4
 """A slot reindexes this many records for each key that it deletes, to keep up with any load."""
 WEIGHTS_MAX: Final = 65_536
 """The large deleted values that are remembered until their spans are reindexed."""
+DROPPED_TOGETHER: Final = 32
 SORTED_TOGETHER: Final = 16 * ROWS_TOGETHER
 """Changed keys that one step of a fold sorts into created, deleted and overwritten ones."""
 
@@ -86,8 +89,11 @@ class LiveKeys:
         """The spans that differ from their records, each with (``_changes``, revision) before it did."""
         self._checkpoint = 0, 0
         """(``_changes``, revision) up to which the stored header says that all spans are stored."""
-        self._due: dict[bytes, Span | bytes | None] = {spans.LAST_SENTINEL: spans.SENTINEL_PAYLOAD}
-        """What the next batch stores, by storage key: a span, a sentinel, or None to delete either."""
+        self._due: dict[bytes, Span | bytes | None] = dict([spans.sentinel(spans.LAST_SENTINEL)])
+        """What the next batch stores, by storage key: a span, a checksummed record, or None to delete."""
+        self.copied_bytes = 0
+        self._copied: dict[Span, None] = {}
+        self._to_copy: OrderedDict[Span, None] = OrderedDict()
         self._replace(0, 0, [Span(b"", b"")])
 
     # -- reads ----------------------------------------------------------------------
@@ -159,10 +165,8 @@ class LiveKeys:
                 count += span.dead * inside // max(1, len(wide))
         return count
 
-    def listed(self) -> Iterator[bytes]:
-        """Yield the listed keys, as of about the time of the call."""
-        for span in self._spans.copy():
-            yield from tuple(span.keys or ())
+    def span_of(self, key: bytes) -> Span:
+        return self._spans[bisect_right(self._starts, key) - 1]
 
     # -- changes --------------------------------------------------------------------
 
@@ -189,6 +193,11 @@ class LiveKeys:
             for key, _end, record in superseded[index : index + SORTED_TOGETHER]:
                 if len(record[PAYLOAD]) >= spans.DELETION_BYTES and spans.follows_deletion(changed[key]):
                     weights[key] = weights.get(key, 0) + len(record[PAYLOAD]) // spans.DELETION_BYTES
+        all_keys = iter(changed)
+        for index in range(0, len(changed) if self._copied else 0, ROWS_TOGETHER):
+            if index:
+                yield ROWS_TOGETHER
+            self._outdate(list(islice(all_keys, ROWS_TOGETHER)), changed, before)
         rows_left = REINDEX_ROWS_PER_DELETION * len(deleted)
         while rows_left > 0 and self._to_reindex:
             rows = self.reindex(max(rows_left, 2 * spans.SPAN_KEYS))
@@ -224,13 +233,18 @@ class LiveKeys:
             if span.keys is None and span.dead == dead:
                 continue
             self._listed_bytes += growth
-            if span not in self._unsaved:
-                self._unsaved[span] = self._changes, before
+            self._note_change(span, before)
             if span.keys is None:
                 if span.needs_reindex:
                     self._to_reindex[span] = None
             elif not spans.SPAN_KEYS // 2 < len(span.keys) <= 2 * spans.SPAN_KEYS:
                 self._reshape(index, spans.divided(span, may_list=self._listed_bytes < LISTED_BYTES_MAX))
+
+    def _note_change(self, span: Span, before: int) -> None:
+        if span not in self._unsaved:
+            self._unsaved[span] = self._changes, before
+        if copies.is_due(span):
+            self._to_copy[span] = None
 
     def _weigh(self, span: Span, key: bytes, weight: int) -> None:
         span.dead += weight
@@ -238,6 +252,68 @@ class LiveKeys:
             if len(self._weights) >= WEIGHTS_MAX:
                 self._weights.clear()
             self._weights[key] = self._weights.get(key, 0) + weight
+
+    # -- copies --------------------------------------------------------------------
+
+    def _outdate(self, keys: list[bytes], records: dict[bytes, Stored], before: int) -> None:
+        """Note in the copies of their spans that ``keys`` changed after revision ``before``."""
+        changed: dict[Span, None] = {}
+        for key, following in zip(keys, map(partial(bisect_right, self._starts), keys), strict=True):
+            span = self._spans[following - 1]
+            if span.copy is None:
+                continue
+            # A start replays some changes that the copy has. Once compacted, a deletion has no revision.
+            modified = records[key][MODIFIED]
+            if modified > span.copy.revision or (not modified and between(span.keys or (), key, key + b"\0")):
+                span.copy.outdated.add(key)
+                changed[span] = None
+        for span in changed:
+            self._note_change(span, before)
+            if copies.is_worthless(span):
+                self._set_copy(span, None, None)
+
+    @property
+    def spans_to_copy(self) -> int:
+        return len(self._to_copy)
+
+    def copy(
+        self, revision: int, reader: Reader, current: Callable[[bytes], Stored], bytes_max: float
+    ) -> int:
+        """Copy the span that has waited longest, at the present ``revision``; return the bytes read. It waits
+        again if all copies might exceed ``bytes_max``."""
+        span, _ = self._to_copy.popitem(last=False)
+        if not copies.is_due(span):
+            return 0
+        if self.copied_bytes - (span.copy.size if span.copy else 0) + copies.size_max(span) > bytes_max:
+            self._to_copy[span] = None
+            return 0
+        records = copies.read(reader, span)
+        raw, size = copies.pack(span, revision, lambda key: records.get(key) or current(key))
+        if raw is not None or span.copy is not None:
+            self._set_copy(span, None if raw is None else Copy(revision, len(raw), set()), raw)
+        return size
+
+    def drop_copies(self, bytes_max: float) -> None:
+        """Delete a few of the oldest copies while all exceed ``bytes_max``. Their spans wait for new ones."""
+        for span in list(islice(self._copied, DROPPED_TOGETHER)):
+            if self.copied_bytes > bytes_max:
+                self._set_copy(span, None, None)
+                self._to_copy[span] = None
+
+    def _set_copy(self, span: Span, copy: Copy | None, raw: bytes | None) -> None:
+        self._count_copy(span, -1)
+        span.copy = copy
+        self._count_copy(span, 1)
+        self._due[copies.copy_key(span.start)] = raw
+        self._due[spans.span_key(span.start)] = span
+
+    def _count_copy(self, span: Span, sign: int) -> None:
+        if span.copy is not None:
+            self.copied_bytes += sign * span.copy.size
+            if sign > 0:
+                self._copied[span] = None
+            else:
+                del self._copied[span]
 
     # -- reindexing ----------------------------------------------------------------
 
@@ -284,22 +360,28 @@ class LiveKeys:
         self._spans[low:high], self._starts[low:high] = new, [span.start for span in new]
         sentinels = self._sentinels(low, low + len(new) + 1)
         self._due.update(dict.fromkeys(sorted(old_sentinels - sentinels)))
-        self._due.update(dict.fromkeys(sorted(sentinels - old_sentinels), spans.SENTINEL_PAYLOAD))
+        self._due.update(map(spans.sentinel, sorted(sentinels - old_sentinels)))
         kept = set(old).intersection(new)
         for span in old:
             if span not in kept:
                 self._count(span, -1)
                 self._to_reindex.pop(span, None)
                 self._unsaved.pop(span, None)
+                self._to_copy.pop(span, None)
                 self._due[spans.span_key(span.start)] = None
+                if span.copy is not None:
+                    self._due[copies.copy_key(span.start)] = None
         for span in new:
             if span not in kept:
                 self._count(span, 1)
                 self._due[spans.span_key(span.start)] = span
                 if span.needs_reindex:
                     self._to_reindex[span] = None
+                if copies.is_due(span):
+                    self._to_copy[span] = None
 
     def _count(self, span: Span, sign: int) -> None:
+        self._count_copy(span, sign)
         if span.keys is not None:
             self._listed_spans += sign
             self._listed_bytes += sign * span.size
@@ -330,10 +412,7 @@ class LiveKeys:
             (SPANS, Header(self._checkpoint[1], revision, self.needs_merge).with_checksum())
         ]
         for key, content in self._due.items():
-            if isinstance(content, Span):
-                writes.append((key, spans.pack_span(content)))
-            else:
-                writes.append((key, content and with_checksum(key, content)))
+            writes.append((key, spans.pack_span(content) if isinstance(content, Span) else content))
         self._due = {}
         return writes
 
@@ -358,7 +437,9 @@ class LiveKeys:
 
     def catch_up(self, records: dict[bytes, Stored]) -> None:
         """Note the current records of the keys that changed after the revision that ``restore`` returned."""
-        self._update(sorted(records), records, {}, self._checkpoint[1])
+        keys = sorted(records)
+        self._outdate(keys, records, self._checkpoint[1])
+        self._update(keys, records, {}, self._checkpoint[1])
         self._changes += len(records)
 
     def discard(self, stored_keys: list[bytes]) -> None:
@@ -366,5 +447,5 @@ class LiveKeys:
         for key in stored_keys:
             if key != SPANS:
                 self._due[key] = self._due[spans.sentinel_key(key[2:])] = None
-        self._due[spans.LAST_SENTINEL] = spans.SENTINEL_PAYLOAD
+        self._due.update([spans.sentinel(spans.LAST_SENTINEL)])
         self._replace(0, len(self._spans), [spans.unindexed(b"", b"")])

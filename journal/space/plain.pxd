@@ -71,6 +71,18 @@ cdef inline bytes head_of(tuple record):
     return PyBytes_FromStringAndSize(PyBytes_AS_STRING(record[PAYLOAD]), 32 + 8 * bits(record[ORDINAL]))
 
 
+cdef inline tuple parse_whole(bytes payload):
+    """As ``journal.space.record.parse_whole``."""
+    cdef Py_ssize_t length = len(payload)
+    cdef char *at = PyBytes_AS_STRING(payload)
+    cdef unsigned long long ordinal = get_number(at + 32, 8) if length >= 40 else 0
+    if not ordinal or length < 32 + 8 * bits(ordinal):
+        raise ValueError("it is too short to hold a version")
+    return (
+        get_number(at, 8), get_number(at + 8, 8), get_number(at + 16, 8), get_number(at + 24, 8), payload, ordinal
+    )
+
+
 cdef inline Py_ssize_t value_size(bytes stored_key, bytes raw, object crc32) except? -2:
     """As ``journal.space.record.value_size``."""
     cdef Py_ssize_t key_length = len(stored_key), length = len(raw)
@@ -159,3 +171,6 @@ cpdef tuple look_up(
     list listed, object at, long long bytes_max, bint keys_only, dict cache, object load, object step_back,
     list keys, bytearray numbers, list values
 )
+
+@cython.locals(index=Py_ssize_t, records=dict)
+cpdef dict parse_all(list keys, list payloads)

@@ -34,6 +34,7 @@ if not cython.compiled:
         append_row,
         field_of,
         head_of,
+        parse_whole,
         succeed,
         value_size,
     )
@@ -290,3 +291,13 @@ def look_up(
                 size += append_record(key, record, keys_only, keys, numbers, values)
             index += 1
     return index, size
+
+
+def parse_all(keys: list[bytes], payloads: list[bytes]) -> dict[bytes, Stored]:
+    """Return the records of ``keys``. Raises ``ValueError`` or ``TypeError`` if one is malformed."""
+    if len(keys) != len(payloads):
+        raise ValueError("keys and records differ in number")
+    records = {}
+    for index in range(len(keys)):
+        records[keys[index]] = parse_whole(payloads[index])
+    return records

@@ -37,12 +37,20 @@ ABSENT: Final[Stored] = (0, 0, 0, 0, b"", 0)
 
 def decode(stored_key: bytes, sealed: bytes) -> Stored:
     """Verify the checksum of a stored value and return its record. Raises ``RecordDamaged``."""
-    payload = verify_checksum(stored_key, sealed)
+    try:
+        return parse_whole(verify_checksum(stored_key, sealed))
+    except ValueError as error:
+        raise RecordDamaged(stored_key, str(error)) from None
+
+
+def parse_whole(payload: bytes) -> Stored:
+    """Return the record of ``payload``. Raises ``ValueError`` if its trail is incomplete, because ``plain``
+    copies that without a bounds check. ``plain.pxd`` has a copy in C."""
     if len(payload) >= HEAD_BYTES:
-        record = parse(payload)
-        if record[ORDINAL] and len(payload) >= HEAD_BYTES - 8 + 8 * record[ORDINAL].bit_count():
-            return record  # the trail is complete; ``plain`` copies it without a bounds check
-    raise RecordDamaged(stored_key, "it is too short to hold a version")
+        create, modified, version, lease, ordinal = HEAD.unpack_from(payload)
+        if ordinal and len(payload) >= HEAD_BYTES - 8 + 8 * ordinal.bit_count():
+            return create, modified, version, lease, payload, ordinal
+    raise ValueError("it is too short to hold a version")
 
 
 def succeed(

@@ -1,8 +1,8 @@
 """Paginated range reads in columnar form (``journal.pages``), merging storage with newer records. PURE.
 
 ``plain.scan`` copies the stored records that are visible at the revision straight into the columns. The few
-others, which storage has in an outdated or a too recent version, are then looked up one by one. So are all
-keys where many were deleted, which the index of live keys lists (``live``).
+others, which storage has in an outdated or a too recent version, are then looked up one by one. Where many
+keys were deleted, the index of live keys (``live``) lists the others, which come from the cache or a copy.
 """
 
 from __future__ import annotations
@@ -141,19 +141,24 @@ class _Rows:
             self.count += key not in newer
 
     def look_up(self, versions: Versions, keys: list[bytes], at: int, bytes_max: int) -> None:
-        """Add ``keys`` from the cache or one by one, until the batch passes ``bytes_max``."""
+        """Add ``keys`` from the cache, a copy or one by one, until the batch passes ``bytes_max``."""
 
         def step_back(key: bytes, record: Stored) -> Stored | None:
             is_spent = versions.history_bytes_decoded > self._history_end
             return None if is_spent else self._step_back(key, record, at)
 
         columns = self.keys, self.numbers, self.values
-        bytes_left, first = bytes_max - self.stored_bytes, len(self.keys)
-        count, size = plain.look_up(
-            keys, at, bytes_left, self._keys_only, versions.young, versions.load, step_back, *columns
-        )
-        self.following = keys[count] if count < len(keys) else None
-        self.count += count
+        first, examined, size = len(self.keys), 0, 0
+        for part, copied in versions.copied(keys):
+            bytes_left, records = bytes_max - self.stored_bytes - size, copied or versions.young
+            count, part_bytes = plain.look_up(
+                part, at, bytes_left, self._keys_only, records, versions.current, step_back, *columns
+            )
+            examined, size = examined + count, size + part_bytes
+            if count < len(part) or part_bytes > bytes_left:
+                break
+        self.following = keys[examined] if examined < len(keys) else None
+        self.count += examined
         self.stored_bytes += size
         self.size += sum(map(len, self.keys[first:])) if self._keys_only else size
         self.hit_byte_limit = self.stored_bytes > bytes_max

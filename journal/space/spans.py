@@ -39,7 +39,7 @@ DEAD_RANGES_MAX: Final = 8
 KEY_OVERHEAD_BYTES: Final = 48
 """The memory that a listed key takes in addition to its length."""
 
-FORMAT: Final = 2
+FORMAT: Final = 3
 SENTINEL_BYTES: Final = KEY_BYTES_MAX + 1
 SENTINEL_PAYLOAD: Final = HEAD.pack(0, 0, 0, 0, 1)
 """A tombstone of revision 0, which every release takes for an absent key."""
@@ -49,6 +49,16 @@ LAST_SENTINEL: Final = CURRENT + b"\xff" * SENTINEL_BYTES
 DeadRange = tuple[bytes, bytes, int, bytes]
 """A range in which keys were deleted: its first and last key, and its newest tombstone's revision and key."""
 Row = tuple[bytes, Stored]
+
+
+@dataclass(slots=True)
+class Copy:
+    """What a span knows of the stored copy of its records (``copies``)."""
+
+    revision: int
+    size: int
+    outdated: set[bytes]
+    """The keys of the span that were created, overwritten or deleted after ``revision``."""
 
 
 @dataclass(slots=True, eq=False)
@@ -67,6 +77,7 @@ class Span:
     """If listed: no tombstone in it is newer than this revision."""
     dead_ranges: list[DeadRange] = field(default_factory=list)
     """If listed: where its deleted keys were, sorted. Keys created elsewhere need not stay listed."""
+    copy: Copy | None = None
 
     @property
     def needs_reindex(self) -> bool:
@@ -258,16 +269,20 @@ def span_key(start: bytes) -> bytes:
 
 
 def pack_span(span: Span) -> bytes:
-    fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.dead_ranges
+    copy = span.copy and (span.copy.revision, span.copy.size, sorted(span.copy.outdated))
+    fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.dead_ranges, copy
     return with_checksum(span_key(span.start), msgpack.packb(fields))
 
 
 def unpack_span(key: bytes, raw: bytes) -> Span:
     """Decode a span's record. Raises ``RecordDamaged``."""
     try:
-        end, live, dead, keys, deleted_at, dead_ranges = msgpack.unpackb(verify_checksum(key, raw))
+        end, live, dead, keys, deleted_at, dead_ranges, copy = msgpack.unpackb(verify_checksum(key, raw))
         dead_ranges = [(first, last, revision, newest) for first, last, revision, newest in dead_ranges]
-        return Span(key[2:], end, live, dead, keys, deleted_at, dead_ranges)
+        if copy is not None:
+            revision, size, outdated = copy
+            copy = Copy(revision, size, set(outdated))
+        return Span(key[2:], end, live, dead, keys, deleted_at, dead_ranges, copy)
     except (ValueError, TypeError) as error:
         raise RecordDamaged(key, f"it does not decode: {error}") from error
 
@@ -310,6 +325,10 @@ class StoredIndex:
             and not span.dead_after(modified - 1, key, key + b"\0")
         ):
             yield RecordDamaged(span_key(span.start), f"it lacks the deletion of {key!r} at {modified}")
+        elif (
+            span.copy and span.copy.revision < modified <= self._checkpoint and key not in span.copy.outdated
+        ):
+            yield RecordDamaged(span_key(span.start), f"it lacks the change of {key!r} at {modified}")
 
     def _span_of(self, key: bytes) -> Span:
         """Return the span of ``key``. A missing or damaged one hides nothing, since a start discards it."""
@@ -328,6 +347,10 @@ def sentinel_key(start: bytes) -> bytes:
     """Return the storage key of the sentinel at the start of a span. It is too long to be that of any key."""
     zeros = len(start) - len(start.rstrip(b"\0"))  # or starts that differ only in these would share one
     return CURRENT + start.ljust(KEY_BYTES_MAX, b"\0") + bytes([zeros % 256])
+
+
+def sentinel(stored_key: bytes) -> tuple[bytes, bytes]:
+    return stored_key, with_checksum(stored_key, SENTINEL_PAYLOAD)
 
 
 def is_sentinel(stored_key: bytes) -> bool:

@@ -24,7 +24,7 @@ storage, which temporarily has an outdated version of some keys (``unstored``). 
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
@@ -33,7 +33,7 @@ from itertools import islice
 from typing import Final
 
 from journal.errors import RecordDamaged
-from journal.space import plain
+from journal.space import copies, plain
 from journal.space.live import LiveKeys
 from journal.space.older import OlderVersions, Page, PlaceOf, first_page
 from journal.space.range_set import between
@@ -66,11 +66,8 @@ from journal.versions import Record as Record
 
 CACHED_PER_SLOT_MAX: Final = 16_384
 """Limit on the new records that an incrementally folded slot copies to the cache, as that cannot pause."""
-WARM_CACHE_DIVISOR: Final = 8
-"""Listed keys are read ahead into 1/N of the cache, and further while it is half empty (``index_step``)."""
-WARM_STEP_KEYS: Final = 32
 ITERATED_DELETIONS_MAX: Final = 4
-"""Listed keys that are not cached are read with an iterator, up to this many deletions per key."""
+"""Listed keys that are neither cached nor copied are iterated, up to this many deletions per key."""
 TOMBSTONES_CACHED_MAX: Final = 16_384
 """The newest tombstones, which stay in the cache. Most deleted keys are never read again."""
 
@@ -153,8 +150,6 @@ class Versions:
         self._uncached: deque[SlotChanges] = deque()  # the oldest of those; their records may be uncached
         self.unstored = DeferredWrites(late_bytes)
         self.live = LiveKeys(partial(self._rows, extra=()), self._keep, recent or RecentKeys())
-        self._cold: Iterator[bytes] | None = None  # the listed keys that ``index_step`` has yet to read
-        self._warm_keys = self._warm_bytes = 0
         self._tombstones: deque[tuple[bytes, int]] = deque()  # each key with the revision that deleted it
         self._flushed_revision = 0
         self._cursor = HISTORY  # compaction has removed all history before it
@@ -175,6 +170,7 @@ class Versions:
     def _read_from(self, reader: Reader) -> None:
         self._reader = reader
         self._older = OlderVersions(reader, self._place_of)
+        self._copies = copies.CopyReader(reader)
 
     # -- current records --------------------------------------------------------
 
@@ -221,7 +217,8 @@ class Versions:
             if keys is None:
                 rows += islice(self._rows(start, position or end, left, others), left)
             else:
-                rows += [(key, self.current(key)) for key in sorted({*keys, *others})[:left]]
+                for part, copied in self.copied(sorted({*keys, *others})[:left]):
+                    rows += [(key, self.young.get(key) or copied.get(key) or self.load(key)) for key in part]
         return rows, rows[-1][0] + b"\0" if rows and len(rows) == rows_max else None
 
     def _rows(
@@ -257,38 +254,32 @@ class Versions:
     def catch_up_index(self, keys: Iterable[bytes]) -> None:
         """Bring the restored index up to date with ``keys``, which changed after it was stored."""
         self.live.catch_up({key: self._peek(key) for key in keys})
-        self._warm_again()
 
-    @property
-    def is_indexing(self) -> bool:
-        return self.live.needs_reindex or self._cold is not None
+    def copy_span(self, revision: int, bytes_max: float) -> int:
+        """Run ``LiveKeys.copy``, without changing the cache."""
+        return self.live.copy(revision, self._reader, self._peek, bytes_max)
 
-    def index_step(self) -> None:
-        """Reindex part of a span. If none needs it, read some listed keys into the cache: a lookup in
-        storage costs ten times as much as one in the cache, or as an iterator's step."""
-        if self.live.needs_reindex:
-            self.live.reindex()
-            self.trim()
-        elif self._cold is not None:
-            sizes = [len(self.current(key)[PAYLOAD]) for key in islice(self._cold, WARM_STEP_KEYS)]
-            self._warm_keys += len(sizes)
-            self._warm_bytes += sum(sizes)
-            warmed = self._share_of_cache(self._warm_keys, self._warm_bytes)
-            used = self._share_of_cache(len(self.young) + len(self._old), self._young_bytes + self._old_bytes)
-            if not sizes or (warmed >= 1 / WARM_CACHE_DIVISOR and used >= 1 / 2):
-                self._cold = None
-
-    def _share_of_cache(self, records: int, size: int) -> float:
-        return max(records / max(1, self._cache_records_max), size / max(1, self._cache_bytes_max))
-
-    def _warm_again(self) -> None:
-        """Have ``index_step`` read the listed keys, because the cache's young generation is empty."""
-        self._cold = self.live.listed()
-        self._warm_keys = self._warm_bytes = 0
+    def copied(self, listed: list[bytes]) -> Iterator[tuple[list[bytes], dict[bytes, Stored]]]:
+        """Yield the sorted, ``listed`` keys in parts, each with the records that a copy has of them. That is
+        none if the copy is not worth reading. A slot that is being folded may have newer ones."""
+        done = first = 0
+        while self.live.copied_bytes and first < len(listed) >= copies.KEYS_MIN:
+            span = self.live.span_of(listed[first])
+            last = bisect_left(listed, span.end, first) if span.end else len(listed)
+            if span.copy and (records := self._copies.records(span, listed[first:last], self.young)):
+                if done < first:
+                    yield listed[done:first], {}
+                yield listed[first:last], records
+                done = last
+            first = last
+        if done < len(listed):
+            yield listed[done:], {}
 
     def is_cheaper_to_iterate(self, listed: list[bytes]) -> bool:
         """Return whether an iterator would read the sorted, ``listed`` keys faster than lookups."""
-        if len(listed) < 2 or any(key in self.young or key in self._old for key in _sample(listed)):
+        if len(listed) < 2 or any(
+            key in self.young or key in self._old or self.live.span_of(key).copy for key in _sample(listed)
+        ):
             return False
         return self.live.deletions_between(listed[0], listed[-1]) <= ITERATED_DELETIONS_MAX * len(listed)
 
@@ -466,7 +457,6 @@ class Versions:
         self.young, self._young_bytes = {}, 0
         self._old, self._old_bytes = {}, 0
         self._uncached = self._unflushed.copy()
-        self._warm_again()
 
     def trim(self) -> None:
         """Evict down to the cache limits. This may replace the dict ``young``, so keep no reference to it."""
@@ -474,7 +464,6 @@ class Versions:
             self._old, self._old_bytes = self.young, self._young_bytes
             self.young, self._young_bytes = {}, 0
             self._evict()
-            self._warm_again()
 
     def _evict(self) -> bool:
         """Drop records of the old generation until the cache is within its limits; return whether it is.

@@ -120,6 +120,11 @@ def the_index_misses_the_changes_since_it_was_stored(patch: pytest.MonkeyPatch) 
     patch.setattr("journal.space.live.LiveKeys.catch_up", lambda self, records: None)
 
 
+@mutant(100, "cache_records=4")
+def a_copy_hides_later_changes(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("journal.space.live.LiveKeys._outdate", lambda self, keys, records, before: None)
+
+
 @mutant(20, "scenarios=queue")
 def each_piece_of_a_span_inherits_all_its_deletions(patch: pytest.MonkeyPatch) -> None:
     def divided(span: spans.Span, *, may_list: bool) -> list[spans.Span]:

@@ -14,6 +14,8 @@ from typing import Any
 import trio
 
 import journal.intake.rewrites
+import journal.node.disk.maintenance
+import journal.space.copies
 import journal.space.live
 import journal.space.recent
 import journal.space.sessions
@@ -93,7 +95,7 @@ def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> 
 def _format(options: Options) -> Iterator[None]:
     """Override the fold's constants, such as the session limit, with the run's options, for all nodes
     alike."""
-    constants: list[tuple[object, str, int]] = [
+    constants: list[tuple[object, str, float]] = [
         (journal.space.sessions, "FOLD_SESSIONS_MAX", options.sessions),
         (journal.space.sessions, "FOLD_SESSION_IDLE_REVISIONS_MAX", options.session_idle_revisions),
         (journal.space.recent, "FOLD_RECENT_BYTES_MAX", options.recent_bytes),
@@ -102,6 +104,10 @@ def _format(options: Options) -> Iterator[None]:
         (journal.intake.rewrites, "TOMBSTONES_MIN", (256, 1, 256, 3, 256, 1, 256)[options.seed % 7]),
         (journal.space.live, "REINDEX_ROWS_MAX", (3, 20, 100)[options.seed % 3]),
         (journal.space.live, "REPLAY_KEYS_MAX", (0, 10, 50, 200, 8_192)[options.seed % 5]),
+        (journal.space.copies, "KEYS_MIN", (1, 1, 8)[options.seed // 4 % 3]),
+        (journal.space.copies, "LOOKUP_BYTES", 10**6),
+        (journal.space.copies, "DROP_DIVISOR", (0, 2)[options.seed // 8 % 2]),
+        (journal.node.disk.maintenance, "COPY_ROUND_S", (0.1, 2.0, 0.5)[options.seed // 3 % 3]),
         (journal.space.versions, "TOMBSTONES_CACHED_MAX", (0, 16_384, 3)[options.seed // 2 % 3]),
     ]
     was = [(module, name, getattr(module, name)) for module, name, _value in constants]

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
+from math import inf
 
 import trio
 
@@ -40,6 +41,11 @@ removes up to 40,000 records a second on an otherwise idle machine."""
 INDEX_STEPS_PER_TURN = 100
 INDEX_TURN_S = 0.01
 """Time budget per tick for the index of live keys. It is larger, because reads are slow meanwhile."""
+COPY_ROUND_S = 2.0
+"""A span of that index is copied (``space.copies``) at most once in this time, however often it changes."""
+COPY_BYTES_PER_S = 4 * 1024 * 1024
+COPIES_FREE_DIVISOR = 16
+"""The copies take at most 1/N of the disk space that would be free without them."""
 
 
 class Maintenance:
@@ -79,6 +85,8 @@ class Maintenance:
         self._log = env.log
         self._loaded_index: LiveKeys | None = None
         self._building_since: float | None = None
+        self._copy_at = self._copy_round_at = 0.0
+        self._copies_left = 0  # in this round
 
     # -- the disk ---------------------------------------------------------------------
 
@@ -163,6 +171,7 @@ class Maintenance:
         self._index(now)
         if self._writer.space_writes and self._writer.batches == self._deleted_at_batch:
             return  # the previous deletions have not been submitted to the disk yet
+        self._copy_spans(now)
         self._deleted_at_batch, began = self._writer.batches, self._clock.now()
         for _ in range(COMPACT_STEPS_PER_TURN):
             removed = self._space.compact_step(COMPACT_RECORDS_PER_STEP, settles=is_quiet)
@@ -191,6 +200,23 @@ class Maintenance:
         if self._building_since is not None and not index.needs_reindex:
             self._log.info("index.built", seconds=round(now - self._building_since, 1))
             self._building_since = None
+
+    def _copy_spans(self, now: float) -> None:
+        """Renew the copies of the index's spans, or drop some if disk space has shrunk."""
+        index, free_bytes, began = self._space.versions.live, self._disk_space.free_bytes, self._clock.now()
+        if now >= self._copy_round_at and not self._copies_left:
+            self._copy_round_at, self._copies_left = now + COPY_ROUND_S, index.spans_to_copy
+        bytes_max = inf if free_bytes is None else (free_bytes + index.copied_bytes) / COPIES_FREE_DIVISOR
+        if index.copied_bytes > bytes_max:
+            self._writer.space(self._space.drop_copies(bytes_max), now)
+        if self._disk_space.is_low or index.needs_reindex:
+            return
+        self._copy_at = max(self._copy_at, now - self._config.tick_interval_s)
+        while self._copies_left and self._copy_at <= now and self._clock.now() - began <= COMPACT_TURN_S:
+            writes, size = self._space.copy_step(bytes_max)
+            self._writer.space(writes, now)
+            self._copies_left -= 1
+            self._copy_at += size / COPY_BYTES_PER_S
 
     @property
     def is_compacting(self) -> bool:

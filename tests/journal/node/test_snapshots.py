@@ -36,6 +36,7 @@ from journal.storage.memory import MemoryStorage
 from journal.storage.records import ACCEPTED, PROMISED, SPACE_FAMILIES, STAGED, TRANSFER, family_end
 from journal.types import Ballot, NodeId, Revision, Slot
 from tests.harness.sets import in_ci
+from tests.journal.space.world import listed_keys
 
 from .cluster import Cluster, barrier, put, running, submit, submit_somewhere
 from .test_node import SlowDisk, call
@@ -110,7 +111,7 @@ async def test_index_of_live_keys_is_built_again_after_an_installation(autojump_
         await cluster.converge()
         await trio.sleep(1)
         assert cluster.storages[3].get(LAST_SENTINEL), "the old index has lost its sentinels, so it must go"
-        assert list(cluster.nodes[3].space.versions.live.listed()) == [b"key000", b"key036"]
+        assert listed_keys(cluster.nodes[3].space) == [b"key000", b"key036"]
 
 
 def seen(cluster: Cluster, kinds: type | tuple[type, ...] = SnapshotMessage) -> list[Envelope]:  # type: ignore[assignment]

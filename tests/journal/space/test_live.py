@@ -5,7 +5,9 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
+from math import inf
 
+import msgpack
 import pytest
 
 from journal.offers import (
@@ -21,15 +23,15 @@ from journal.offers import (
 )
 from journal.repair.scrub import Scrub
 from journal.snapshots.records import walk
-from journal.space import Space, live, spans
+from journal.space import Space, copies, live, spans
 from journal.space.live import LiveKeys
-from journal.space.record import ABSENT
+from journal.space.record import ABSENT, VERSION
 from journal.storage import Write
 from journal.storage.log import trimmed_write
 from journal.storage.memory import MemoryStorage
-from journal.storage.records import CURRENT, SPANS, family_end
+from journal.storage.records import CURRENT, SPANS, family_end, with_checksum
 from tests.harness.sets import long
-from tests.journal.space.world import World, batch, entry, is_of_index
+from tests.journal.space.world import World, batch, entry, is_of_index, listed_keys
 from tests.support.journal.markers import CountingStorage
 
 
@@ -38,6 +40,11 @@ def index_all(world: World) -> None:
     while world.space.is_indexing:
         world.pending.append((world.space.applied, world.space.index_step()))
     world.flush()
+
+
+def copy_all(world: World, bytes_max: float = inf) -> None:
+    for _ in range(world.space.versions.live.spans_to_copy):
+        world.pending.append((world.space.applied, world.space.copy_step(bytes_max)[0]))
 
 
 def scanned(space: Space, start: bytes, end: bytes, at: int | None = None, limit: int = 500) -> list[bytes]:
@@ -83,7 +90,7 @@ class Story:
 
     def __init__(self, seed: int) -> None:
         self.rng = rng = random.Random(seed)
-        self.world = World(cache_records_max=rng.choice((4, 1000)), in_steps=rng.random() < 0.5)
+        self.world = World(cache_records_max=rng.choice((4, 4, 1000)), in_steps=rng.random() < 0.5)
         self.unindexed = Unindexed()
         self.history: list[set[bytes]] = [set()]
 
@@ -126,6 +133,11 @@ class Story:
         self.world.compact(revision)
         self.unindexed.compact(revision)
 
+    def disk_fills(self) -> None:
+        space = self.world.space
+        if space.applied:
+            self.world.pending.append((space.applied, space.drop_copies(self.rng.choice((0, 300)))))
+
     def older_release(self) -> None:
         """Fold a few slots, and compact, without updating the stored index."""
         world = self.world
@@ -147,6 +159,9 @@ class Story:
                 [(key, raw), *([] if raw else [(spans.sentinel_key(key[2:]), None)])], sync=True
             )
             self.world.crash()
+            if key.startswith(copies.copy_key(b"")):  # a start does not read it, but the scrub does
+                self.check_reads()
+                self.world.space.versions.live.discard([key])
             index_all(self.world)
 
     def snapshot(self) -> None:
@@ -164,6 +179,8 @@ class Story:
             (30, self.offers),
             (8, lambda: self.world.flush(rng.choice((1, 2, None)))),
             (8, lambda: self.world.pending.append((self.world.space.applied, self.world.space.index_step()))),
+            (8, lambda: copy_all(self.world)),
+            (1, self.disk_fills),
             (4, lambda: self.world.compact_step(10)),
             (3, lambda: self.world.crash()),
             (2, self.compaction),
@@ -175,6 +192,8 @@ class Story:
             self.check_reads()
             check_structure(self.world.space.versions.live, self.history[-1])
         index_all(self.world)
+        self.world.fold(b"")  # a start leaves its changes of the index to the next slot
+        self.world.flush()
         assert not scrubbed(self.world.storage)
         index = self.world.space.versions.live
         expected = {
@@ -182,6 +201,7 @@ class Story:
             spans.LAST_SENTINEL,
             *map(spans.span_key, index._starts),
             *index._sentinels(0, 1000),
+            *(copies.copy_key(span.start) for span in index._spans if span.copy),
         }
         assert set(index_keys(self.world.storage)) == expected, "no record is left behind"
 
@@ -192,6 +212,8 @@ class Story:
         assert space.scan(start, end, at, 100, 1 << 20) == self.unindexed.space.scan(
             start, end, at, 100, 1 << 20
         )
+        rows = [each.versions.rows(start, end, 100, since=at)[0] for each in (space, self.unindexed.space)]
+        assert [row for row in rows[0] if row[1][VERSION]] == [row for row in rows[1] if row[1][VERSION]]
 
 
 def _after(keys: set[bytes], mutations: Iterable[Mutation]) -> set[bytes]:
@@ -211,6 +233,8 @@ def check_structure(index: LiveKeys, keys: set[bytes]) -> None:
     assert set(index._starts) <= {b"", *KEYS}, "no span starts at a sentinel"
     assert index._listed_bytes == sum(span.size for span in index._spans)
     assert set(index._to_reindex) == {span for span in index._spans if span.needs_reindex}
+    assert index.copied_bytes == sum(span.copy.size for span in index._spans if span.copy)
+    assert set(filter(copies.is_due, index._spans)) <= set(index._to_copy) <= set(index._spans)
     for span in index._spans:
         inside = sorted(key for key in keys if span.start <= key and (not span.end or key < span.end))
         assert span.keys in (None, inside)
@@ -222,13 +246,18 @@ def test_index_changes_no_read_and_no_verdict_through_crashes_compaction_and_sna
 ) -> None:
     for seed in seeds:
         choice = random.Random(-seed).choice
-        monkeypatch.setattr(spans, "SPAN_KEYS", choice((1, 2, 4)))
+        monkeypatch.setattr(spans, "SPAN_KEYS", choice((1, 2, 4, 8)))
         monkeypatch.setattr(spans, "DEAD_RANGES_MAX", choice((1, 2)))
         monkeypatch.setattr(live, "ROWS_TOGETHER", choice((3, 512)))
         monkeypatch.setattr(live, "REINDEX_ROWS_MAX", choice((3, 10, 100)))
         monkeypatch.setattr(live, "REPLAY_KEYS_MAX", choice((0, 30, 10_000)))
         monkeypatch.setattr(live, "LISTED_BYTES_MAX", choice((500, 1 << 20, 1 << 20)))
         monkeypatch.setattr(spans, "DELETION_BYTES", choice((20, 512)))
+        monkeypatch.setattr(copies, "KEYS_MIN", 1)
+        monkeypatch.setattr(copies, "LOOKUP_BYTES", choice((1_000, 10**6)))
+        monkeypatch.setattr(copies, "KEY_BYTES", -100)
+        monkeypatch.setattr(copies, "SAMPLE_STEP", 1)
+        monkeypatch.setattr(copies, "DROP_DIVISOR", choice((0, 0, 2)))
         monkeypatch.setattr("journal.space.versions.TOMBSTONES_CACHED_MAX", choice((0, 5, 1000)))
         monkeypatch.setattr("journal.space.versions.ITERATED_DELETIONS_MAX", choice((0, 4, 1000)))
         monkeypatch.setattr("journal.space.recent.RUNS_UNMERGED", choice((2, 24)))
@@ -400,7 +429,7 @@ def test_keys_that_are_deleted_again_and_again_make_their_span_listed() -> None:
     for _ in range(2 * spans.SPAN_KEYS):
         come_and_go(world, [b"p/m0050-"])
         index_all(world)
-    assert b"p/m0050" in world.space.versions.live.listed()
+    assert b"p/m0050" in listed_keys(world.space)
 
 
 @pytest.mark.usefixtures("small_spans")
@@ -409,9 +438,9 @@ def test_key_that_each_slot_deletes_and_creates_again_becomes_listed_and_stays_s
     for _ in range(2 * spans.SPAN_KEYS):
         world.offer(Offer((Delete(key),)), Offer((Put(key, b""),)))
         index_all(world)
-    assert key in world.space.versions.live.listed()
+    assert key in listed_keys(world.space)
     commit(world, [Put(key + b"-%03d" % number, b"") for number in range(100)])
-    assert key in world.space.versions.live.listed(), "after its span is split"
+    assert key in listed_keys(world.space), "after its span is split"
 
 
 @pytest.mark.usefixtures("small_spans")
@@ -426,7 +455,7 @@ def test_one_deleted_value_makes_its_span_listed_if_it_is_large(size: int, is_di
     commit(world, [Delete(key)])
     index_all(world)
     restart(world)
-    listed = list(world.space.versions.live.listed())
+    listed = listed_keys(world.space)
     assert (b"p/m0050" in listed) == (size > 10) and len(listed) <= 2 * spans.SPAN_KEYS
     world.space.versions._empty_cache()
     assert not listed or not world.space.versions.is_cheaper_to_iterate(listed[:4])
@@ -441,7 +470,7 @@ def test_uncached_keys_among_few_deleted_ones_are_iterated_but_not_beyond_the_la
     come_and_go(world, DEAD["beyond the range"])
     compact(world)
     restart(world)
-    assert set(LIVE[:-20]) <= set(world.space.versions.live.listed())
+    assert set(LIVE[:-20]) <= set(listed_keys(world.space))
     looked_up, get = [], world.storage.get
     world.storage.get = lambda key: looked_up.append(key) or get(key)  # type: ignore[method-assign,func-returns-value]
     assert work_of(world, lambda: scanned(world.space, *RANGE, limit=30)) <= 2 * len(LIVE) + 20
@@ -495,7 +524,7 @@ def test_keys_created_between_two_ranges_of_deleted_keys_do_not_stay_listed() ->
     world = World()
     come_and_go(world, DEAD["before"][:200] + DEAD["after"][:200])
     commit(world, [Put(b"p/m%04d" % number, b"") for number in range(1_000)])
-    assert len(list(world.space.versions.live.listed())) <= 4 * spans.SPAN_KEYS
+    assert len(listed_keys(world.space)) <= 4 * spans.SPAN_KEYS
 
 
 @pytest.mark.usefixtures("small_spans")
@@ -594,26 +623,133 @@ def test_frequent_restarts_neither_lose_the_index_nor_lengthen_its_catching_up(
 
 
 @pytest.mark.usefixtures("small_spans")
-@pytest.mark.parametrize(
-    "cause", ["start", "start with a small cache", "evictions", "large slot", "reindexing"]
-)
-def test_listed_keys_are_kept_in_the_cache(cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_newly_listed_keys_are_put_in_the_cache() -> None:
     world = with_live_keys()
-    world.cache_records_max = {"evictions": 1_000, "start with a small cache": 400}.get(cause, 10_000)
     restart(world)
-    index_all(world)
     come_and_go(world, DEAD["between"])
-    if cause.startswith("start"):
-        restart(world)
-    elif cause == "large slot":
-        monkeypatch.setattr("journal.space.versions.CACHED_PER_SLOT_MAX", 1)
-        world.in_steps = True
-        commit(world, [Put(b"a", b""), Put(b"b", b"")])
     index_all(world)
     storage = world.storage
     assert isinstance(storage, CountingStorage)
     before = storage.reads
     assert scanned(world.space, *RANGE) == LIVE and storage.reads - before <= 2 * spans.SPAN_KEYS
+
+
+# -- copies ---------------------------------------------------------------------------------
+
+
+def with_copies(keys: Sequence[bytes] = LIVE, value: bytes = b"v") -> World:
+    """Return a restarted node on which ``keys`` are in one listed span, which is copied."""
+    world = World(storage=CountingStorage())
+    come_and_go(world, [key + b"-" for key in keys])
+    commit(world, [Put(key, value) for key in keys])
+    index_all(world)
+    copy_all(world)
+    restart(world)
+    assert listed_keys(world.space) == keys
+    return world
+
+
+@pytest.mark.parametrize("limit", [20, 500])
+def test_scan_of_uncached_keys_reads_one_record_for_their_span(limit: int) -> None:
+    world = with_copies()
+    assert work_of(world, lambda: scanned(world.space, *RANGE, limit=limit)) <= 2
+    assert len(world.space.versions.young) <= 1
+
+
+def test_range_delete_finds_uncached_keys_in_the_copy() -> None:
+    world = with_copies()
+    assert work_of(world, lambda: world.space.versions.rows(*RANGE, 500, since=world.space.revision)) <= 2
+
+
+def test_copy_is_not_read_for_cached_keys_or_for_few_of_its_keys_until_a_scan_goes_on() -> None:
+    world = with_copies(value=bytes(1_000))
+    assert work_of(world, lambda: world.space.page(*RANGE, None, 10, 1 << 20)) == 10
+    assert work_of(world, lambda: world.space.page(LIVE[10], RANGE[1], None, 10, 1 << 20)) == 1
+    restart(world)
+    for key in LIVE:
+        world.space.get(key)
+    world.storage.get = None  # type: ignore[method-assign,assignment]
+    assert scanned(world.space, *RANGE) == LIVE
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_changed_keys_are_looked_up_until_they_are_so_many_that_the_copy_is_renewed(
+    is_restarted: bool,
+) -> None:
+    world = with_copies()
+    for changed, work in ((LIVE[:3], 1 + 3), (LIVE[3:10], 1), (LIVE, 1)):
+        commit(world, [Put(key, b"new") for key in changed])
+        if is_restarted:
+            restart(world)
+        copy_all(world)
+        world.flush()
+        assert work_of(world, lambda: scanned(world.space, *RANGE)) <= work + 1
+        world.space.versions._empty_cache()
+        records = dict(world.space.scan(*RANGE, None, 500, 1 << 20)[0])
+        assert {records[key].value for key in changed} == {b"new"}
+
+
+def test_start_outdates_the_copy_of_a_key_whose_tombstone_is_compacted() -> None:
+    world = with_copies()
+    commit(world, [Delete(LIVE[0])])
+    compact(world)
+    restart(world)
+    assert list(copies.read(world.storage, world.space.versions.live.span_of(LIVE[0]))) == LIVE[1:]
+
+
+def test_old_condition_sees_what_its_slot_wrote_to_a_copied_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 0)
+    world = with_copies()
+    compact(world)
+    conditional = Offer((Put(b"other", b""),), ranges=(RANGE,), at=world.space.revision)
+    commit(world, [Put(b"other", b"")])
+    _accepted, verdict = world.offer(Offer((Put(LIVE[1], b""),)), conditional)
+    assert isinstance(verdict, Rejected) and verdict.key == LIVE[1]
+
+
+def test_page_that_is_full_reads_no_further_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(spans, "SPAN_KEYS", 16)
+    world = with_live_keys()
+    come_and_go(world, DEAD["between"])
+    index_all(world)
+    copy_all(world)
+    restart(world)
+    assert work_of(world, lambda: world.space.page(LIVE[20], RANGE[1], None, 500, 100)) <= 10
+    assert len(world.space.versions._copies._last) <= 2
+
+
+def test_queue_does_not_make_its_span_remember_ever_more_keys() -> None:
+    world = with_copies()
+    come_and_go(world, DEAD["after"][:100])
+    assert not world.space.versions.live.copied_bytes
+
+
+def test_large_values_are_not_copied() -> None:
+    assert not with_copies(value=bytes(copies.AVERAGE_BYTES_MAX)).space.versions.live.copied_bytes
+
+
+def test_copies_give_way_on_a_disk_that_fills_and_come_back() -> None:
+    world = with_copies()
+    world.pending.append((world.space.applied, world.space.drop_copies(100)))
+    copy_all(world, 100)
+    world.flush()
+    assert world.storage.get(copies.copy_key(b"")) is None and scanned(world.space, *RANGE) == LIVE
+    copy_all(world)
+    world.flush()
+    assert world.storage.get(copies.copy_key(b""))
+
+
+@pytest.mark.parametrize(
+    "payload", [None, b"\xc1", b"\x00", [LIVE, [b"short"] * 100], [LIVE, [7] * 100], [LIVE, []]], ids=range(6)
+)
+def test_damaged_copy_is_not_used(payload: bytes | list[object] | None) -> None:
+    world, key = with_copies(), copies.copy_key(b"")
+    if isinstance(payload, list):
+        payload = msgpack.packb([world.space.revision, *payload])
+    world.storage.write_now(
+        [(key, b"damaged" if payload is None else with_checksum(key, payload))], sync=True
+    )
+    assert scanned(world.space, *RANGE) == LIVE
 
 
 # -- the migration, and a wrong index -------------------------------------------------------
@@ -660,7 +796,7 @@ def test_index_that_is_ahead_of_the_key_space_is_discarded() -> None:
 
 
 @pytest.mark.usefixtures("small_spans")
-@pytest.mark.parametrize("fault", ["does not list the live key", "lacks the deletion"])
+@pytest.mark.parametrize("fault", ["does not list the live key", "lacks the deletion", "lacks the change"])
 def test_scrub_finds_a_span_that_would_hide_a_key(fault: str) -> None:
     world = with_live_keys()
     come_and_go(world, DEAD["between"])
@@ -668,6 +804,8 @@ def test_scrub_finds_a_span_that_would_hide_a_key(fault: str) -> None:
     span = next(span for span in spans.read_spans(world.storage) if span.keys)
     if "live" in fault:
         span.keys = span.keys and span.keys[1:]
+    elif "change" in fault:
+        span.copy = spans.Copy(0, 0, set())
     else:
         span.deleted_at = 0
     world.storage.write_now([(spans.span_key(span.start), spans.pack_span(span))], sync=True)

@@ -37,6 +37,10 @@ def is_of_index(key: bytes) -> bool:
     return key[:1] == SPANS or is_sentinel(key)
 
 
+def listed_keys(space: Space) -> list[bytes]:
+    return [key for span in space.versions.live._spans for key in span.keys or ()]
+
+
 @dataclass
 class World:
     """One node's key space, for tests. Its writes wait in ``pending`` until ``flush``."""

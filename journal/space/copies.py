@@ -1,0 +1,118 @@
+"""Copies of the records of listed spans, with which uncached keys are read in one lookup a span. PURE.
+
+The live keys of a listed span (``live``) lie among tombstones, often in a block of LevelDB each. Looking one
+up costs ten times as much as an iterator's step through a young key space. So in the background, the records
+of a span are also stored side by side.
+
+A copy is never updated. Its span notes which keys have changed since, and those are looked up. That note is
+stored and recovered with the rest of the span. Once it is long, the span is copied again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgpack
+
+from journal.errors import RecordDamaged
+from journal.space import plain
+from journal.space.record import PAYLOAD, Stored
+from journal.space.spans import Copy, Span
+from journal.storage import Reader
+from journal.storage.records import SPANS, verify_checksum, with_checksum
+
+KEYS_MIN: Final = 8
+"""A span with fewer keys is not copied."""
+AVERAGE_BYTES_MAX: Final = 5_120
+"""Nor is one whose records are larger than this on average. A lookup then adds little to reading one."""
+LOOKUP_BYTES, KEY_BYTES = 6_144, 256
+"""A lookup costs as much as this many bytes of a copy, in which each key counts as ``KEY_BYTES``."""
+SAMPLE_STEP: Final = 8
+"""One key in this many is tested, to estimate how many are cached."""
+KEPT_MAX: Final = 8
+"""The copies that stay in memory after they were read."""
+RENEW_DIVISOR, DROP_DIVISOR = 16, 2
+"""A span is copied again once 1/N of its keys have changed. If more do meanwhile, its copy is dropped."""
+
+
+def copy_key(start: bytes) -> bytes:
+    return SPANS + b"=" + start
+
+
+def is_due(span: Span) -> bool:
+    """Return whether ``span`` should be copied."""
+    keys = len(span.keys or ())
+    return keys >= KEYS_MIN and (span.copy is None or RENEW_DIVISOR * len(span.copy.outdated) > keys)
+
+
+def is_worthless(span: Span) -> bool:
+    return span.copy is not None and DROP_DIVISOR * len(span.copy.outdated) > len(span.keys or ())
+
+
+def size_max(span: Span) -> int:
+    return AVERAGE_BYTES_MAX * len(span.keys or ())
+
+
+def pack(span: Span, revision: int, current: Callable[[bytes], Stored]) -> tuple[bytes | None, int]:
+    """Return (a copy of ``span`` at the present ``revision``, or None if it is too large; the bytes read)."""
+    payloads, size, limit = [], 0, size_max(span)
+    for key in span.keys or ():
+        payloads.append(current(key)[PAYLOAD])
+        size += len(key) + len(payloads[-1])
+        if size > limit:
+            return None, size
+    return with_checksum(copy_key(span.start), msgpack.packb([revision, span.keys, payloads])), size
+
+
+def read(reader: Reader, span: Span) -> dict[bytes, Stored]:
+    """Return the records in the copy of ``span`` that are still current.
+
+    There are none while the copy waits to be stored, or if it is damaged, which is left to the scrub.
+    """
+    key = copy_key(span.start)
+    raw = None if span.copy is None else reader.get(key)
+    if span.copy is None or raw is None:
+        return {}
+    try:
+        revision, keys, payloads = msgpack.unpackb(verify_checksum(key, raw))
+        records = plain.parse_all(keys, payloads) if revision == span.copy.revision else {}
+    except (RecordDamaged, ValueError, TypeError):
+        return {}
+    _drop(records, span.copy.outdated)
+    return records
+
+
+class CopyReader:
+    """Reads copies where they save work, and keeps the last few for the following pages of a scan."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+        self._last: dict[bytes, tuple[Copy, dict[bytes, Stored]]] = {}
+        """By the span's end, oldest first. There are no records if the copy was not worth reading."""
+
+    def records(self, span: Span, wanted: Sequence[bytes], cache: dict[bytes, Stored]) -> dict[bytes, Stored]:
+        """Return what ``read`` would; or nothing, if it costs less to look up the ``wanted`` keys."""
+        copy, count = span.copy, len(span.keys or ())
+        sample = wanted[::SAMPLE_STEP]
+        uncached = 1 - sum(map(cache.__contains__, sample)) / len(sample)
+        if copy is None or not uncached:
+            return {}
+        # A scan that has come from this span or the one before will probably go through all of it.
+        lookups = uncached * (count if span.start in self._last or span.end in self._last else len(wanted))
+        last_copy, records = self._last.pop(span.end, (None, {}))
+        if last_copy is copy and records:
+            _drop(records, copy.outdated)
+        elif (lookups - 1) * LOOKUP_BYTES >= copy.size + KEY_BYTES * count:
+            records = read(self._reader, span)
+        else:
+            records = {}
+        self._last[span.end] = copy, records
+        if len(self._last) > KEPT_MAX:
+            del self._last[next(iter(self._last))]
+        return records
+
+
+def _drop(records: dict[bytes, Stored], keys: set[bytes]) -> None:
+    for key in keys:
+        records.pop(key, None)
