@@ -9,6 +9,7 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.synod-setup
 RUNTIME := $(VENV)/.synod-runtime
+COMPILED := journal/space/plain journal/rpc/etcd/encoding
 DIR ?= .synod
 NODES ?= 3
 AGENTS ?= 2
@@ -47,7 +48,8 @@ demo-shared: needs-root $(STAMP) ## A web service, a job, a Mesos framework and 
 
 setup: $(STAMP) ## Add the tools for tests and checks to .venv, pinned and checked by hash (runs by itself)
 
-$(RUNTIME): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/moved.py journal/space/plain.py journal/space/plain.pxd
+$(RUNTIME): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/moved.py \
+  $(COMPILED:=.py) $(COMPILED:=.pxd)
 	@sh scripts/setup $(VENV) runtime
 	@touch $@
 
@@ -66,7 +68,7 @@ lock: ## Pin the newest versions that pyproject.toml allows (needs uv)
 	@sh scripts/lock
 
 clean: ## Remove the virtual environment and the tools' caches (not the clusters' data)
-	rm -rf $(VENV) journal/space/*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache build *.egg-info
+	rm -rf $(VENV) $(COMPILED:=.*.so) .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache build *.egg-info
 
 ##@ Check and generate
 

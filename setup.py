@@ -1,4 +1,4 @@
-"""Compile ``journal/space/plain.py`` where there are Cython and a C compiler; else it runs as it is read.
+"""Compile the hot loops where there are Cython and a C compiler; else they run as they are read.
 
 Also install the manual, and type stubs for the released import paths. All else is in ``pyproject.toml``.
 """
@@ -17,12 +17,12 @@ except ImportError:
     modules = []
 else:
     modules = cythonize(
-        "journal/space/plain.py",
+        ["journal/space/plain.py", "journal/rpc/etcd/encoding.py"],
         build_dir="build",
         quiet=True,
         compiler_directives={
             "language_level": 3,
-            "annotation_typing": False,  # ``plain.pxd`` has the types
+            "annotation_typing": False,  # the ``.pxd`` beside each has the types
             "wraparound": False,
         },
     )
@@ -35,14 +35,15 @@ class BuildNoted(build_ext):
 
     def run(self) -> None:
         """Build. What was there from before is gone also where this compiles nothing."""
-        compiled = [Path(self.get_ext_fullpath(module.name)) for module in self.extensions]
-        for path in compiled:
+        compiled = {module.name: Path(self.get_ext_fullpath(module.name)) for module in self.extensions}
+        for path in compiled.values():
             path.unlink(missing_ok=True)
         super().run()
-        source = b"".join(Path("journal", "space", name).read_bytes() for name in ("plain.py", "plain.pxd"))
-        for path in compiled:
+        for name, path in compiled.items():
             if path.exists():
-                path.with_name("plain.compiled").write_text(sha256(source).hexdigest())
+                stem = Path(*name.split("."))
+                source = b"".join(stem.with_suffix(suffix).read_bytes() for suffix in (".py", ".pxd"))
+                path.with_name(f"{stem.name}.compiled").write_text(sha256(source).hexdigest())
 
 
 class BuildWithExtras(build_py):

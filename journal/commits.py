@@ -43,6 +43,13 @@ class Change(NamedTuple):
     lease: int
 
 
+class Recreation(Change):
+    """A put of a key that the same offer deleted before, so its versions start again. It equals the plain
+    ``Change``, and is sent as one."""
+
+    __slots__ = ()
+
+
 class Commit(NamedTuple):
     """An accepted offer, as a tail delivers it. Each key appears in ``changes`` at most once."""
 
@@ -119,19 +126,26 @@ def _changes(
     mutations: Sequence[Any], batch: int, offer: int, results: dict[tuple[int, int, int], Any]
 ) -> tuple[Change, ...]:
     changes: dict[bytes, Change] = {}
+    deleted: list[bytes] = []
+    new = tuple.__new__
     for index, mutation in enumerate(mutations):
         kind = mutation[0]
         if kind == PUT:
-            changes[mutation[1]] = tuple.__new__(Change, mutation[1:])
+            changes[mutation[1]] = new(Change, mutation[1:])
         elif kind == DELETE:
             if (batch, offer, index) not in results:
-                changes[mutation[1]] = Change(mutation[1], None, 0)
+                changes[mutation[1]] = new(Change, (mutation[1], None, 0))
+                deleted.append(mutation[1])
         elif kind == DELETE_RANGE or kind > LEASE_GRANT:
             for key in results[batch, offer, index]:
-                changes[key] = Change(key, None, 0)
+                changes[key] = new(Change, (key, None, 0))
+            deleted += results[batch, offer, index]
         elif kind != LEASE_GRANT:
             value, lease = results[batch, offer, index]
             changes[mutation[1]] = Change(mutation[1], value, lease)
+    for key in deleted:
+        if changes[key].value is not None:
+            changes[key] = Recreation(*changes[key])
     return tuple(changes.values())
 
 

@@ -1,4 +1,4 @@
-"""Checks that the Cython build of ``journal.space.plain`` matches its current source.
+"""Checks that the Cython builds of the hot loops match their current source.
 
 If the source tree was updated without ``make setup``, Python still imports the stale compiled module, and
 the node would decide offers by different rules than its peers. So ``setup.py`` records a hash of the source
@@ -11,19 +11,24 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
+from journal.rpc.etcd import encoding
 from journal.space import plain
 
-NOTE: Final = "plain.compiled"
-"""File next to the source that holds the hex SHA-256 of the source that was compiled."""
-SOURCES: Final = ("plain.py", "plain.pxd")
-HERE: Final = Path(plain.__file__).parent
+NOTE: Final = ".compiled"
+"""Suffix of the file next to the source that holds the hex SHA-256 of the source that was compiled."""
+SOURCES: Final = (".py", ".pxd")
+COMPILED: Final = tuple(
+    Path(module.__file__ or "").with_name(module.__name__.rpartition(".")[2])
+    for module in (plain, encoding)
+    if module.IS_COMPILED
+)
+"""The paths of the modules that run compiled, without a suffix."""
 
 
-def check_compiled(folder: Path = HERE) -> None:
-    """Raise ``ValueError`` if the compiled module in ``folder`` is out of date."""
-    note = folder / NOTE
-    if not plain.IS_COMPILED or not note.exists():
-        return
-    present = sha256(b"".join((folder / source).read_bytes() for source in SOURCES)).hexdigest()
-    if note.read_text() != present:
-        raise ValueError(f"{folder / SOURCES[0]} has changed since it was compiled: run `make setup`")
+def check_compiled(stems: tuple[Path, ...] = COMPILED) -> None:
+    """Raise ``ValueError`` if one of the compiled modules is out of date."""
+    for stem in stems:
+        if (note := stem.with_suffix(NOTE)).exists():
+            source = b"".join(stem.with_suffix(suffix).read_bytes() for suffix in SOURCES)
+            if note.read_text() != sha256(source).hexdigest():
+                raise ValueError(f"{stem}.py has changed since it was compiled: run `make setup`")

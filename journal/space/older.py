@@ -27,6 +27,7 @@ import msgpack
 
 from journal.commits import commits
 from journal.errors import RecordDamaged, RevisionCompacted
+from journal.space.record import decode, head_of
 from journal.space.slot_index import read_slot_index
 from journal.storage import Reader
 from journal.storage.log import read_value
@@ -44,6 +45,8 @@ from journal.storage.records import (
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
 
+Heads = dict[tuple[bytes, int], bytes]
+"""The metadata of versions (``record.head_of``), by their key and the revision that superseded them."""
 PlaceOf = Callable[[Revision], tuple[Slot, Revision]]
 """Maps a revision within the retained log to (its slot, that slot's last revision)."""
 
@@ -54,6 +57,8 @@ A scan of the past needs values from ``log_reach_bytes`` of log, in key order. I
 each key would decode a whole entry again."""
 CACHED_VERSION_BYTES: Final = 224
 """Python's overhead for each version in that cache."""
+RECORD_BYTES: Final = 256
+"""Reading one more record costs as much as this many more bytes of a page."""
 BATCH_BYTES_MAX: Final = 4 * 1024 * 1024
 """Bytes of superseded versions that ``history`` rebuilds at once, so that a log entry is decoded seldom."""
 
@@ -78,8 +83,7 @@ class Page:
             key, msgpack.packb([self.floor, self.size, self.keys, self.ends, self.heads])
         )
 
-    def by_end(self) -> dict[tuple[bytes, int], bytes]:
-        """Return each version's metadata (``record.head_of``), indexed by (key, superseding revision)."""
+    def by_end(self) -> Heads:
         return dict(zip(zip(self.keys, self.ends, strict=True), self.heads, strict=True))
 
 
@@ -129,6 +133,26 @@ class OlderVersions:
             heads = unpack_page(stored_key, raw).by_end()
             self._add_to_cache(stored_key, len(raw), heads)
         return heads.get((key, end))
+
+    def between(self, first: int, last: int, bytes_max: int) -> Heads | None:
+        """Return the metadata of every stored version that the revisions ``first`` to ``last`` superseded,
+        and maybe of more; None if reading them costs over ``bytes_max``. Raises ``RecordDamaged``."""
+        _slot, page_last = self._place_of(Revision(last))
+        records: list[tuple[bytes, bytes]] = []
+        for family, end in ((ENDED, page_last), (HISTORY, last)):
+            for record in self._reader.iterate(number_key(family, first), number_key(family, end + 1)):
+                bytes_max -= RECORD_BYTES + len(record[1])
+                if bytes_max < 0:
+                    return None
+                records.append(record)
+        heads: Heads = {}
+        for key, raw in records:
+            if key.startswith(ENDED):
+                page = unpack_page(key, raw)
+                heads.update(zip(zip(page.keys, page.ends, strict=True), page.heads, strict=True))
+            else:
+                heads[key[9:], NUMBER.unpack_from(key, 1)[0]] = head_of(decode(key, raw))
+        return heads
 
     def value(self, key: bytes, revision: int) -> bytes:
         """Return the value that ``revision`` gave to ``key``. Raises ``RecordDamaged``."""

@@ -35,7 +35,7 @@ from typing import Final
 from journal.errors import RecordDamaged
 from journal.space import copies, plain
 from journal.space.live import LiveKeys
-from journal.space.older import OlderVersions, Page, PlaceOf, first_page
+from journal.space.older import Heads, OlderVersions, Page, PlaceOf, first_page
 from journal.space.range_set import between
 from journal.space.recent import RecentKeys
 from journal.space.record import (
@@ -309,6 +309,11 @@ class Versions:
         """Return the record of ``key`` that ``revision`` superseded, maybe without its value, in one step.
         There must be one, and ``revision`` must be after the compaction."""
         return self._ended(key, revision)[0]
+
+    def superseded_between(self, first: int, last: int, bytes_max: int) -> Heads | None:
+        """Like ``OlderVersions.between``, but None if ``last`` is not flushed. ``first`` must be after the
+        compaction."""
+        return self._older.between(first, last, bytes_max) if last <= self._flushed_revision else None
 
     def presence_at(self, key: bytes, record: Stored, revision: int) -> Stored:
         """Return a record that is a tombstone or ``ABSENT`` exactly if ``key`` was absent at ``revision``."""

@@ -3,7 +3,8 @@
 The first reader to reach a part of the log decodes a *stretch* of slots, and leaves a sorted list of the keys
 that changed there. Later readers find their keys in it by bisection, and decode only the slots that have
 them. The decoded slots are cached too. Both caches are bounded and filled only by readers, so writes pay
-nothing for them.
+nothing for them. Nor does a lone reader that wants a good part of the log fill them: that would cost it more
+than the decoding, and a later reader that decodes those slots again has as much to send.
 
 A reader advances in short *steps*. A step decodes about one stretch at most, but passes any number of cached
 ones. A reader that has passed many stops short of decoding more: otherwise each reader of a crowd would end
@@ -15,7 +16,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Final, NamedTuple
 
 from journal.commits import Commit, commits
@@ -29,6 +30,9 @@ LEAD_BYTES_MAX: Final = DECODED_BYTES_MAX // 3
 """A step decodes nothing after it has passed stretches of this decoded size."""
 STEP_WORK_MAX: Final = 6_000
 """The work of a step, and so the length of a stretch. A unit is a change decoded or a key range looked up."""
+SAMPLE_CHANGES, SAMPLE_BYTES = 64, 128 * 1024
+DENSE_DIVISOR: Final = 6
+"""A reader wants a good part of the log if it wants 1/N of the first slots, up to either size."""
 SLOT_WORK, BYTES_PER_WORK = 8, 512
 CHANGE_BYTES, KEY_BYTES, STRETCH_BYTES = 350, 60, 600
 """Python's memory overhead for a decoded change, for a key in a stretch, and for a stretch."""
@@ -72,6 +76,8 @@ class Step:
     commits: list[Commit]
     work: int = 0
     passed_bytes: int = 0
+    is_alone: bool = False
+    """True if no other filtered reader is catching up."""
 
     @property
     def is_over(self) -> bool:
@@ -113,6 +119,37 @@ class _Stretch(NamedTuple):
         return places
 
 
+def _sample(slots: Iterator[FoldedSlot]) -> list[FoldedSlot]:
+    sample, changes, size = [], 0, 0
+    for folded in slots:
+        sample.append(folded)
+        changes += sum([len(commit.changes) or 1 for commit in folded.decoded()])
+        size += folded.size
+        if changes >= SAMPLE_CHANGES or size >= SAMPLE_BYTES:
+            break
+    return sample
+
+
+def _is_dense(sample: list[FoldedSlot], ranges: Ranges) -> bool:
+    """Return whether a good part of the changes in ``sample`` are in ``ranges``."""
+    changes = [*chain.from_iterable([commit.changes for folded in sample for commit in folded.decoded()])]
+    keys = sorted([change.key for change in changes[:SAMPLE_CHANGES]])
+    count = sum(
+        [(bisect_left(keys, end) if end else len(keys)) - bisect_left(keys, start) for start, end in ranges]
+    )
+    return count > 0 and count * DENSE_DIVISOR >= len(keys)
+
+
+def _pass_on(slots: Iterator[FoldedSlot], step: Step) -> None:
+    """Add all commits of ``slots`` to ``step``, until it is over."""
+    for folded in slots:
+        step.commits += folded.decoded()[step.last + 1 - folded.first : step.until + 1 - folded.first]
+        step.last = min(folded.last, step.until)
+        step.bytes_left -= folded.size
+        if step.is_over:
+            break
+
+
 class LogIndex:
     """Selects the commits that changed some key ranges.
 
@@ -135,13 +172,19 @@ class LogIndex:
         return self._stretch_of(revision) is not None
 
     def select(self, ranges: Ranges, step: Step) -> None:
-        """Advance ``step`` by at least one revision, adding the commits reduced to ``ranges``."""
+        """Advance ``step`` by at least one revision, adding the commits that changed ``ranges``. Their other
+        changes, and other commits, may be left out."""
         while not step.is_over:
             stretch = self._stretch_of(Revision(step.last + 1))
             if stretch is None:
                 if not step.may_decode:
                     return
-                stretch = self._build(step)
+                slots = self._slots_from(self._slot_of(Revision(step.last + 1)), None)
+                sample = _sample(slots) if step.is_alone else []
+                if _is_dense(sample, ranges):
+                    _pass_on(chain(sample, slots), step)
+                    return
+                stretch = self._build(chain(sample, slots), step)
             self._collect(stretch, ranges, step)
             step.work += len(ranges)
             step.passed_bytes += stretch.decoded_bytes
@@ -202,7 +245,7 @@ class LogIndex:
         step.work += SLOT_WORK + changes + folded.size // BYTES_PER_WORK
         return size
 
-    def _build(self, step: Step) -> _Stretch:
+    def _build(self, unindexed: Iterator[FoldedSlot], step: Step) -> _Stretch:
         """Index the slots from that of the step's next revision, up to the next stretch at most."""
         following = bisect_right(self._firsts, step.last)
         last_max = self._firsts[following] - 1 if following < len(self._firsts) else None
@@ -211,7 +254,7 @@ class LogIndex:
         places: list[int] = []
         slots, slot_lasts = array("Q"), array("Q")
         first, decoded_bytes = Revision(0), 0
-        for folded in self._slots_from(self._slot_of(Revision(step.last + 1)), None):
+        for folded in unindexed:
             first, count = first or folded.first, len(keys)
             for commit in (slot_commits := folded.decoded()):
                 place = (commit.revision - first) << _INDEX_BITS

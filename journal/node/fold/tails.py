@@ -269,8 +269,8 @@ class TailHub:
         if not watch.ranges or self.is_within(watch.first, NEAR_BYTES_MAX):
             chunk = self._read(after, until, bytes_max)
         else:
-            step = Step(after, after, until, bytes_max, [])
             self._lagging.setdefault(watch, True)
+            step = Step(after, after, until, bytes_max, [], is_alone=len(self._lagging) == 1)
             if not (searches and self._search(watch, step)):
                 self._index.select(watch.ranges, step)
             chunk = TailChunk(watch.first, step.last, step.commits)

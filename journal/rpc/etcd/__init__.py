@@ -8,7 +8,7 @@ The translation, without I/O:
 * ``errors``: etcd's error messages. ``checks``: request validation that needs no state.
 * ``view``: the keys at one revision. ``plan``: a transaction as one offer. ``results``: its responses.
 * ``draft``: the keys within a transaction. ``ranges``: a Range's response. ``counts``: its ``count``.
-* ``events``: commits as a watch's responses.
+* ``events``: commits as a watch's responses. ``encoding``, ``wire``: responses that are encoded by hand.
 
 The I/O layer:
 

@@ -1,23 +1,30 @@
 """Conversion of commits to the responses of watches. No I/O other than the key space's.
 
-A commit lacks the version, the create revision and the previous value that an event carries, and looking up
-an old version takes several reads. So each event is built and encoded once for all watches, and a watch that
-catches up derives a key's event from the one before.
+A commit lacks the version, the create revision and the previous value that an event carries. There are two
+ways to find them:
+
+* *In bulk.* Storage has the superseded versions in the order of the revisions that superseded them. A watch
+  that receives a good part of the log reads them in one pass beside it, and looks up no key. Its events then
+  cost so little that none is cached. This gives no previous values.
+* *By key.* Looking up an old version takes several reads. So each event is built and encoded once for all
+  watches, and a watch that catches up derives a key's event from the one before.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from itertools import repeat
 from typing import Final, NamedTuple
 
-from journal.commits import Change, Interest
-from journal.errors import RevisionCompacted
+from journal.commits import Change, Commit, Interest
+from journal.errors import RecordDamaged, RevisionCompacted
 from journal.node.fold.tails import TailChunk
-from journal.rpc.etcd import keys, wire
+from journal.rpc.etcd import encoding, keys
 from journal.rpc.etcd.errors import over_limit
 from journal.rpc.etcd.view import RESPONSE_BYTES_MAX
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Space
+from journal.space.older import Heads
 from journal.space.record import CREATED, MODIFIED, ORDINAL, PAYLOAD, VERSION, Stored
 from journal.types import Revision
 from journal.util.lazy import dataclass
@@ -35,6 +42,13 @@ PAUSE_WORK: Final = 32
 """The work after which building may pause. An event costs 1, and 1 more for each ``WORK_BYTES`` that it
 handles. Looking up an old version costs all of it."""
 WORK_BYTES: Final = 4096
+BULK_WORK_MIN: Final = 32
+"""The least work of a chunk's events that pays for reading superseded versions in bulk."""
+BULK_EVENT_BYTES, BULK_BYTES_MAX = 768, 4 * 1024 * 1024
+"""Limits on that read, which includes other keys: for each event, beside twice its value; and in all."""
+BULK_EVENTS_MAX: Final = 20_000
+"""Limit on the events of such a chunk, since building pauses only between its commits."""
+BULK_PAUSE_EVENTS: Final = 512
 
 
 class WatchSpec(NamedTuple):
@@ -72,7 +86,7 @@ class Response(NamedTuple):
     first: Revision
     last: Revision
     events: list[bytes]
-    """Each is a ``WatchResponse`` with one event. Protobuf merges concatenated messages."""
+    """Each is a ``WatchResponse`` with events of one revision. Protobuf merges concatenated messages."""
     size: int
     fragment: bool
     """True if the next response has more events of revision ``last``."""
@@ -82,7 +96,7 @@ class Response(NamedTuple):
 
 @dataclass(slots=True)
 class Cursor:
-    """The last revision in which a watch saw a change of its keys; 0 if that is unknown."""
+    """A revision that a watch has read, since which it saw no change of its keys; 0 if unknown."""
 
     revision: int = 0
 
@@ -106,6 +120,26 @@ class _Latest:
         record = self.records.pop(key)
         self.size -= ENTRY_BYTES + len(key) + (len(record[-1]) if record else 0)
         return record
+
+
+def _in_bulk(
+    wanted: WatchSpec, commits: list[Commit], heads: Heads
+) -> Generator[tuple[Revision, bytes | None], None, int]:
+    """Yield the events of the commits up to the first that needs a previous value; return its index."""
+    count = 0
+    for index, commit in enumerate(commits):
+        events = encoding.events_of(commit, wanted, heads)
+        if events is None:
+            return index
+        if wanted.fragment:
+            yield from zip(repeat(commit.revision), events)
+        elif events:
+            yield commit.revision, b"".join(events)
+        count += len(events)
+        if count >= BULK_PAUSE_EVENTS:
+            count = 0
+            yield commit.revision, None
+    return len(commits)
 
 
 class Events:
@@ -152,8 +186,15 @@ class Events:
         (start, end), wanted_first, puts, deletes, prev_kv, _fragment = wanted
         # The caller may stop at any event, and read again from any revision of the chunk.
         seen, cursor.revision = cursor.revision if cursor.revision < chunk.first else 0, 0
+        commits = chunk.commits
+        # A watch that is deriving previous values from earlier events would lose track of them.
+        is_deriving = prev_kv and self._latest.get((wanted.span, prev_kv, seen)) is not None
+        if not is_deriving and (heads := self._superseded(wanted, commits)) is not None:
+            if done := (yield from _in_bulk(wanted, commits, heads)):
+                seen, commits = commits[done - 1].revision, commits[done:]
+            del heads
         latest: _Latest | None = None
-        for commit in chunk.commits:
+        for commit in commits:
             revision = commit.revision
             for change in commit.changes:
                 key, value, _lease = change
@@ -184,6 +225,20 @@ class Events:
         if latest and latest.records and latest.size <= LATEST_BYTES_MAX:
             self._latest.put((wanted.span, prev_kv, seen), latest, latest.size)
 
+    def _superseded(self, wanted: WatchSpec, commits: list[Commit]) -> Heads | None:
+        """Return the versions that ``commits`` superseded; None if their events must be built by key."""
+        count, size = encoding.measure(commits, *wanted.span)
+        if count + size // WORK_BYTES < BULK_WORK_MIN or count > BULK_EVENTS_MAX:
+            return None
+        first, last = commits[0].revision, commits[-1].revision
+        if first < wanted.first or first <= self._space.compacted:
+            return None
+        bytes_max = min(BULK_EVENT_BYTES * count + 2 * size, BULK_BYTES_MAX)
+        try:
+            return self._space.versions.superseded_between(first, last, bytes_max)
+        except RecordDamaged:  # perhaps of a key that the watch does not need
+            return None
+
     def _build(self, revision: Revision, change: Change, prev_kv: bool, latest: _Latest) -> bytes:
         """Encode and cache the event for ``change``; empty if there is none. Updates ``latest``."""
         key, value, lease = change
@@ -197,11 +252,11 @@ class Events:
             before = self._space.get(key, revision - 1)
         else:
             is_known = False
-        previous = wire.key_value(key, *before) if prev_kv and before else b""
+        previous = encoding.key_value(key, *before) if prev_kv and before else b""
         after: _Version | None = None
         if value is None:
             # Without ``before``, a single offer through the journal's own API put the key and deleted it.
-            encoded = wire.delete_event(key, revision, previous) if before else b""
+            encoded = encoding.delete_event(key, revision, previous) if before else b""
         else:
             if current[MODIFIED] == revision:
                 create, version = current[CREATED], current[VERSION]
@@ -212,7 +267,7 @@ class Events:
                 create, version = current[CREATED], before[VERSION] + 1
             else:
                 create, version = self._origin(key, revision, current)
-            encoded = wire.put_event(key, create, revision, version, lease, value, previous)
+            encoded = encoding.put_event(key, create, revision, version, lease, value, previous)
             after = create, revision, version, lease, value if prev_kv else b""
         if current[MODIFIED] > revision:
             latest.put(key, after)

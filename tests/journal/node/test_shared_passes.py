@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 from itertools import pairwise
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -15,17 +15,19 @@ from journal.node.fold import log_index, tails
 from journal.node.fold.tails import TailHub
 from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.paxos.messages import AcceptedValue
-from journal.rpc.etcd import events, keys
+from journal.rpc.etcd import encoding, events, keys
 from journal.rpc.etcd.events import Cursor, Events, WatchSpec
 from journal.rpc.etcd.view import fill
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.storage.log import LogStore
-from journal.storage.records import ACCEPTED, OUTCOME, number_key
+from journal.storage.records import ACCEPTED, HISTORY, OUTCOME, number_key
 from journal.types import Ballot
 from tests.journal.space.world import LIMITS, World, batch, entry
+from tests.support.journal.interpreted import interpret
 
 KEYS = [b"etcd/" + key for key in (b"a", b"a\0", b"a/1", b"a/2", b"b", b"b/1", b"c", b"rare")] + [b"other"]
 WEIGHTS = [4, 2, 4, 4, 2, 2, 1, 0.2, 8]
+ENCODINGS = [encoding, interpret(encoding)]
 
 
 class Journal:
@@ -155,6 +157,10 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (events, "ENCODED_BYTES_MAX", [0, 3000, 10**6]),
         (events, "MESSAGE_BYTES", [1, 10**6]),
         (events, "PAUSE_WORK", [1, 32]),
+        (events, "BULK_WORK_MIN", [1, 1, 32]),
+        (events, "BULK_EVENT_BYTES", [768, 10**6]),
+        (events, "encoding", ENCODINGS),
+        (log_index, "SAMPLE_CHANGES", [1, 64]),
     ):
         monkeypatch.setattr(module, name, rng.choice(values))
     journal, readers = Journal(rng.choice([0, 2000, 10**6])), []
@@ -313,3 +319,98 @@ def test_building_events_pauses_by_the_work_done_and_trims_the_record_cache(monk
     chunk = journal.hub.read(0, 10**9)
     monkeypatch.setattr(journal.space.versions, "trim", trim := Mock())
     assert [*journal.events.responses(spec, Cursor(), chunk)].count(None) == trim.call_count == pauses
+
+
+def receive(journal: Journal, after: int, *, prev_kv: bool = False, fragment: bool = False) -> list:
+    """Return the responses and pauses of a watch of all keys that catches up, and check its events."""
+    watch = EtcdWatch(journal, random.Random(0), after)
+    journal.hub.unwatch(watch.watch)
+    watch.spec = spec = WatchSpec(keys.ALL, after + 1, True, True, prev_kv, fragment)
+    position, responses = journal.hub.watch(spec.interest, lambda: None, after), []
+    with patch.object(journal.space.versions, "current", wraps=journal.space.versions.current) as current:
+        while position.first is not None:
+            responses += journal.events.responses(spec, watch.cursor, journal.hub.take(position, 1 << 18))
+    journal.lookups = current.call_count
+    journal.hub.unwatch(position)
+    encoded = b"".join([event for response in filter(None, responses) for event in response.events])
+    watch.check(pb.WatchResponse.FromString(encoded).events, journal.space.revision)
+    return responses
+
+
+@pytest.mark.parametrize("encoder", ENCODINGS, ids=["as built", "interpreted"])
+def test_lone_watch_that_receives_everything_looks_up_no_key_and_fills_no_cache(monkeypatch, encoder) -> None:
+    monkeypatch.setattr(events, "encoding", encoder)
+    rng, journal = random.Random(1), Journal()
+    for slot in range(100):
+        journal.offer(*[random_offer(rng) for _ in range(rng.choice([1, 6]))])
+        if slot == 50:
+            journal.restart()
+    journal.restart()
+    receive(journal, 7)
+    assert journal.lookups == 0
+    assert not journal.events._young
+    assert not journal.hub._index._decoded.bytes
+
+
+def test_watch_with_prev_kv_looks_up_no_key_while_all_keys_are_new() -> None:
+    journal = restarted(10, lambda slot: [b"etcd/%d/%d" % (slot, key) for key in range(10)])
+    receive(journal, 0, prev_kv=True)
+    assert journal.lookups == 0
+    journal.offer(Offer((Put(b"etcd/0/0", b"again"),)))
+    journal.restart()
+    receive(journal, 0, prev_kv=True)
+    assert 0 < journal.lookups <= 2
+
+
+def test_events_that_are_built_in_bulk_come_with_pauses_and_in_fragments(monkeypatch) -> None:
+    monkeypatch.setattr(events, "BULK_PAUSE_EVENTS", 40)
+    monkeypatch.setattr(events, "MESSAGE_BYTES", 1)
+    journal = Journal()
+    journal.offer(*[Offer(tuple(Put(b"etcd/%d" % key, b"") for key in range(20)))] * 6)
+    journal.restart()
+    for fragment, count in ((False, 6), (True, 120)):
+        responses = receive(journal, 0, fragment=fragment)
+        assert (responses.count(None), len(responses), journal.lookups) == (3, 3 + count, 0)
+
+
+@pytest.mark.parametrize("obstacle", ["size", "damage"])
+def test_watch_does_without_the_superseded_versions_of_other_keys_if_large_or_damaged(obstacle) -> None:
+    journal = Journal()
+    journal.offer(Offer((Put(b"other", bytes(100_000 if obstacle == "size" else 0)),)))
+    journal.offer(Offer((Delete(b"other"), *[Put(b"etcd/%d" % key, b"") for key in range(40)])))
+    journal.restart()
+    if obstacle == "damage":
+        journal.world.storage.write_now([(number_key(HISTORY, 2) + b"other", b"garbage")], sync=True)
+    receive(journal, 1)
+    assert journal.lookups == 40
+
+
+def test_watch_does_not_take_keys_for_new_whose_history_was_compacted_since_their_commits_were_read() -> None:
+    journal = restarted(3, lambda _slot: [b"etcd/%d" % key for key in range(40)])
+    chunk = journal.hub.read(40, 10**6)
+    journal.world.compact(80)
+    spec = WatchSpec(keys.ALL, 41, puts=True, deletes=True, prev_kv=False, fragment=False)
+    with pytest.raises(RevisionCompacted):
+        list(journal.events.responses(spec, Cursor(), chunk))
+
+
+def test_watch_from_a_future_revision_gets_no_earlier_event_in_bulk() -> None:
+    journal = restarted(1, lambda _slot: [b"etcd/%d" % key for key in range(80)])
+    spec = WatchSpec(keys.ALL, 41, puts=True, deletes=True, prev_kv=False, fragment=False)
+    (response,) = filter(None, journal.events.responses(spec, Cursor(), journal.hub.read(0, 10**6)))
+    assert response.first == 41
+
+
+def test_crowd_that_receives_everything_decodes_each_slot_once(decode) -> None:
+    journal = restarted(20, lambda _slot: [b"key"])
+    assert journal.catch_up([journal.watch([b"k"]) for _ in range(3)])[0] == [list(range(1, 21))] * 3
+    assert decode.call_count == 20
+
+
+def test_watch_with_prev_kv_keeps_track_of_previous_values_across_a_chunk_of_new_keys(monkeypatch) -> None:
+    journal = restarted(4, lambda slot: [b"etcd/%d" % key for key in range(40)] if slot == 2 else [b"etcd/a"])
+    spec, cursor = WatchSpec(keys.ALL, 2, puts=True, deletes=True, prev_kv=True, fragment=False), Cursor()
+    monkeypatch.setattr(journal.space, "get", get := Mock(wraps=journal.space.get))
+    for after in (1, 2, 42):
+        assert any(list(journal.events.responses(spec, cursor, journal.hub.read(after, 1))))
+    assert get.call_count == 1

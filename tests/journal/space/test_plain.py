@@ -15,44 +15,45 @@ from hypothesis import strategies as st
 
 from journal.errors import RecordDamaged
 from journal.offers import Offer, Put, offer_to_raw
-from journal.program.compiled import HERE, NOTE, SOURCES, check_compiled
+from journal.program.compiled import COMPILED, NOTE, SOURCES, check_compiled
 from journal.space import plain
 from journal.space.older import Page
 from journal.space.record import ABSENT, HEAD, Stored, decode, succeed
 from journal.storage.records import CURRENT, with_checksum
 from tests.support.examples import examples
+from tests.support.journal.interpreted import interpret
 from tests.support.journal.offers import anything
-
-SOURCE = Path(plain.__file__).with_name("plain.py")
 
 
 @pytest.fixture(scope="module")
 def interpreted() -> ModuleType:
-    if Path(plain.__file__) == SOURCE:
+    if not plain.IS_COMPILED:
         pytest.skip("journal/space/plain.py is not compiled: `make clean setup` says why")
-    module = ModuleType("journal.space.plain")
-    exec(compile(SOURCE.read_text(), str(SOURCE), "exec"), vars(module))
-    return module
+    return interpret(plain)
 
 
 @pytest.mark.system
-def test_compiled_module_matches_current_source(interpreted: ModuleType) -> None:
-    assert (HERE / NOTE).exists()
+def test_compiled_modules_match_current_source(interpreted: ModuleType) -> None:
+    declared = {path.with_suffix("") for path in Path(plain.__file__).parents[1].rglob("*.pxd")}
+    assert {stem for stem in COMPILED if stem.with_suffix(NOTE).exists()} == declared
     check_compiled()
 
 
 @pytest.mark.system
 @pytest.mark.parametrize("changed", SOURCES)
 def test_stale_compiled_module_is_detected(interpreted: ModuleType, tmp_path: Path, changed: str) -> None:
-    for name in (*SOURCES, NOTE):
-        shutil.copy(HERE / name, tmp_path)
-    check_compiled(tmp_path)
-    with (tmp_path / changed).open("a") as source:
-        source.write("\n")
-    with pytest.raises(ValueError, match="make setup"):
-        check_compiled(tmp_path)
-    (tmp_path / NOTE).unlink()
-    check_compiled(tmp_path)  # as in an installed package
+    copies = tuple(tmp_path / stem.name for stem in COMPILED)
+    for stem in COMPILED:
+        for suffix in (*SOURCES, NOTE):
+            shutil.copy(stem.with_suffix(suffix), tmp_path)
+    check_compiled(copies)
+    for stem in copies:
+        with stem.with_suffix(changed).open("a") as source:
+            source.write("\n")
+        with pytest.raises(ValueError, match=rf"{stem.name}\.py has changed .*make setup"):
+            check_compiled(copies)
+        stem.with_suffix(NOTE).unlink()
+        check_compiled(copies)  # as in an installed package
 
 
 @pytest.mark.slow

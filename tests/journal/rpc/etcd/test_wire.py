@@ -5,13 +5,17 @@ from __future__ import annotations
 import tracemalloc
 from random import Random
 
-from journal.rpc.etcd import wire
+import pytest
+
+from journal.rpc.etcd import encoding, wire
 from journal.rpc.etcd.view import fill
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record
+from tests.support.journal.interpreted import interpret
 
 
-def test_event_that_is_encoded_by_hand_has_the_bytes_that_protobuf_gives():
+@pytest.mark.parametrize("encoder", [encoding, interpret(encoding)], ids=["as built", "interpreted"])
+def test_event_that_is_encoded_by_hand_has_the_bytes_that_protobuf_gives(encoder):
     def number():
         return rng.choice([1, 127, 128, 2**14, 2**63 - 1, 1 + rng.getrandbits(40)])
 
@@ -28,9 +32,11 @@ def test_event_that_is_encoded_by_hand_has_the_bytes_that_protobuf_gives():
         fill(expected.events[0].kv, key, after)
         if has_before:
             fill(expected.events[0].prev_kv, key, before)
-        prev_kv = wire.key_value(key, *before) if has_before else b""
+        prev_kv = encoder.key_value(key, *before) if has_before else b""
         event = (
-            wire.delete_event(key, after[1], prev_kv) if is_delete else wire.put_event(key, *after, prev_kv)
+            encoder.delete_event(key, after[1], prev_kv)
+            if is_delete
+            else encoder.put_event(key, *after, prev_kv)
         )
         assert event == expected.SerializeToString()
 
