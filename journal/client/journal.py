@@ -520,7 +520,8 @@ class Journal:
         """Delete history below ``revision`` on all nodes; return the oldest revision that can be read now.
 
         Revisions that event rules (triggers on commits) have yet to process are kept, unless ``force`` is set
-        or a disk is full. Raises ``RevisionInFuture``.
+        or a disk is full. Each node deletes in the background, and serves reads at the old revisions until it
+        learns of the compaction. Raises ``RevisionInFuture``.
         """
 
         async def call(connection: Connection) -> Revision:

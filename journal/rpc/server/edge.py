@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import fields
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import grpc.aio
@@ -276,6 +277,11 @@ class Edge:
                 )
         else:
             raise InvalidRequest("consistency", f"{consistency} is not a known value")
+
+    async def finish_deferred_fold(self) -> None:
+        """Wait until this node has folded the entries that it has learned but set aside, if any."""
+        if self.node.is_fold_deferred:
+            _folded: Revision = await self.answer(partial(self.node.read_barrier, linearizable=False))
 
 
 def _printable(value: str | bytes) -> str:

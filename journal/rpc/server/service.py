@@ -182,6 +182,7 @@ class Service:
             await self._edge.barrier(consistency, at_least)
         else:
             self._edge.counters.reads["past"] += 1
+            await self._edge.finish_deferred_fold()  # it may have learned of a compaction
 
     def _readable(self, at: Revision | None) -> Revision:
         """Return the revision to read at. Raises if ``at`` is in the future or compacted."""

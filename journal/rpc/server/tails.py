@@ -115,8 +115,8 @@ class Tails:
         if request.snapshot == pb.SNAPSHOT_MODE_FIRST:
             await edge.barrier(request.consistency, request.at_least)
             after = await self._snapshot(wanted, progress_s, writer)
-        elif node.is_fold_deferred:  # otherwise a revision that this node has learned would be in the future
-            _folded: Revision = await edge.answer(lambda reply: node.read_barrier(reply, linearizable=False))
+        else:  # or a revision that this node has learned would be in the future
+            await edge.finish_deferred_fold()
         waiter = _TailWaiter(edge.loop, after)
         watch = node.tails.watch(wanted, waiter.wake, after)
         self._progress.join(waiter, is_quiet=request.quiet)

@@ -300,13 +300,16 @@ def test_nobody_at_the_endpoints_is_3_and_quick(synod: Synod) -> None:
     assert "127.0.0.1:1" in done.err
 
 
-def test_compact(synod: Synod) -> None:
+def test_compact(synod: Synod, here: LocalCluster) -> None:
     first = revision(synod("put", "z/key", "old").out)
     second = revision(synod("put", "z/key", "new").out)
     assert synod("compact", str(second)).code == 0
-    done = synod("get", "z/key", "--at", str(first))
-    assert done.code == 1
-    assert f"revision {first} is compacted" in done.err
+    for endpoint in here.endpoints:
+        # A read of the past asks no other node. One of the present makes this node learn of the compaction.
+        assert synod("get", "z/key", "--endpoints", endpoint).out == "new"
+        done = synod("get", "z/key", "--at", str(first), "--endpoints", endpoint)
+        assert done.code == 1
+        assert f"revision {first} is compacted" in done.err
     assert synod("get", "z/key", "--at", str(second)).out == "new"
     assert synod("compact", "--json").json["compacted"] >= second
 

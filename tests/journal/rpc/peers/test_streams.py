@@ -92,7 +92,7 @@ async def test_stopping_node_ends_its_incoming_streams() -> None:
     async with connected_pair() as (one, two):
         await two.stop()
         await eventually(lambda: one.log.named("peer.lost"))
-        assert is_idle(two.server) and not two.transport._incoming
+        await eventually(lambda: is_idle(two.server) and not two.transport._incoming)
 
 
 @guest

@@ -227,7 +227,8 @@ async def test_client_that_vanishes_while_responses_are_being_sent_causes_no_log
                 for _ in range(frames_read):
                     await client.frame()
         await eventually(lambda: not any(connection._serving for connection in connections_of(here.server)))
-        assert is_idle(here.server) and not here.server.edge.unsent_bytes()
+        # A cancelled handler ends later than its call, and grpcio may yet start calls that it had queued.
+        await eventually(lambda: is_idle(here.server) and not here.server.edge.unsent_bytes())
 
 
 @guest
@@ -364,7 +365,7 @@ async def test_call_on_a_connection_that_is_about_to_be_closed_is_refused_with_t
         here.server.disconnect(lambda _caller: True, Unavailable("dismissed"))
         trailers = await fetch_status(client, 3)
         assert (trailers["grpc-status"], trailers["grpc-message"]) == ("14", "dismissed")
-        assert is_idle(here.server)
+        await eventually(lambda: is_idle(here.server))
 
 
 @pytest.mark.parametrize(

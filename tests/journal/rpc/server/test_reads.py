@@ -436,6 +436,21 @@ async def test_read_of_a_locally_available_revision_needs_no_barrier() -> None:
 
 
 @guest
+async def test_read_of_the_past_sees_a_compaction_whose_fold_was_deferred() -> None:
+    async with served_fake() as (node, here):
+        node.space.revision, node.space.compacted, node.is_fold_deferred = Revision(5), Revision(0), True
+
+        def fold(reply: Any, *, linearizable: bool) -> None:
+            assert not linearizable, "the past can be read without a quorum"
+            node.space.compacted = Revision(5)
+            reply(node.space.revision)
+
+        node.read_barrier = fold
+        with pytest.raises(RevisionCompacted):
+            await here.connection.get([b"a"], at=Revision(4), consistency=LINEARIZABLE)
+
+
+@guest
 async def test_read_without_a_quorum_is_unavailable() -> None:
     async with served_fake() as (node, here), trio.open_nursery() as nursery:
 

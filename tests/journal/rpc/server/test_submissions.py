@@ -383,7 +383,7 @@ async def test_unexpected_exception_in_the_node_is_logged_and_reported_as_status
         with pytest.raises(Unavailable):
             await here.connection.submit(batch(A_PUT))
         assert len(here.log.named("rpc.bug")) == 2
-        assert not here.server._dispatcher._calls
+        await eventually(lambda: not here.server._dispatcher._calls)
 
 
 @guest
