@@ -228,6 +228,9 @@ class CallDispatcher(Protocol[Connected]):
         """Count ``more`` bytes of an incomplete or compressed request, and fail the call if over the limit.
         ``more`` is negative when they are released."""
 
+    def took_part(self, connection: Connected) -> None:
+        """Note that a client has taken a part of a buffered stream message, and so has not stalled."""
+
     def unread(self, more: int) -> None:
         """Note up to ``more`` response bytes that a client has not read. If all clients together exceed the
         limit on unread bytes, disconnect the one with the most."""

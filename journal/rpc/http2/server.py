@@ -532,8 +532,11 @@ class Connection(Http2End, asyncio.Protocol):
             self._send_rest(unsent)
 
     def _send_rest(self, unsent: _Unsent) -> None:
+        offset = unsent.offset
         if self._send_part(unsent):
             self._drop_unsent(unsent.call.stream)
+        elif unsent.offset > offset and not unsent.is_last:
+            self._dispatcher.took_part(self)
 
     def _send_part(self, unsent: _Unsent) -> bool:
         """Send as much of a message as the windows allow; return whether it is now fully sent."""

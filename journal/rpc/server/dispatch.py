@@ -152,7 +152,7 @@ class Dispatcher:
         self._held_bytes = 0
         self._stream_bytes = 0
         self._buffering: dict[ServedConnection, None] = {}
-        """The connections with ``stream_bytes``. The first has made no progress for the longest time."""
+        """The connections with ``stream_bytes``. The first has finished no message for the longest time."""
         self._unseen_bytes = 0  # response bytes added since the unread total was last computed
         self._answers: list[tuple[Call, Answer]] = []
         self._decompressor = Decompressor(edge.loop, request_bytes_max)
@@ -259,6 +259,7 @@ class Dispatcher:
     def closed(self, connection: ServedConnection) -> None:
         self._connections.discard(connection)
         self._plaintext.discard(connection)
+        self._edge.slow_readers.forget(connection)
         self._unauthenticated.closed(connection)
         self._pools.closed(connection)
 
@@ -378,9 +379,13 @@ class Dispatcher:
             self._buffering[connection] = None
         limit = self._edge.limits.direct_stream_bytes_max
         while more > 0 and self._stream_bytes > limit:
-            call = greedy_or_stalled(self._buffering, limit).largest_stream()
+            slow_last = sorted(self._buffering, key=self._edge.slow_readers.__contains__)
+            call = greedy_or_stalled(slow_last, limit).largest_stream()
             self._fail(call, Overloaded("direct_stream_bytes_max", limit, RETRY_AFTER_MS))
             call.leave()
+
+    def took_part(self, connection: ServedConnection) -> None:
+        self._edge.slow_readers.note(connection)
 
     # -- calls ------------------------------------------------------------------------------------
 

@@ -32,7 +32,7 @@ from journal.model.witness import read_witness
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server.send_budget import BUDGET_DIVISOR, SendBudget
+from journal.rpc.server.send_budget import BUDGET_DIVISOR, SendBudget, SlowReaders
 from journal.rpc.server.shares import ReaderShares
 from journal.security.audit import Audit
 from journal.security.policy import Caller
@@ -160,8 +160,9 @@ class Edge:
         """Resolved when the node has stopped and all streams must end."""
         self.counters: Counters = node.counters
         self.shares = ReaderShares(self.loop)
+        self.slow_readers = SlowReaders(self.loop)
         self.send_budgets = {
-            share: SendBudget(self.loop, limits.direct_stream_bytes_max // BUDGET_DIVISOR)
+            share: SendBudget(self.loop, limits.direct_stream_bytes_max // BUDGET_DIVISOR, self.slow_readers)
             for share in (self.shares.current, self.shares.catch_up)
         }
         """Separate, so that readers that keep up do not wait for lagging ones whose clients have stalled."""

@@ -14,15 +14,18 @@ connection, and move to their connection's lane when that becomes free.
 
 Many connections may stall at once, as when a rack is cut off, and fill the lanes again and again. So if that
 has gone on for ``CROWD_PATIENCE_S``, shares expire much sooner, until nobody waits. That would overrun
-readers on slow links, so the count starts again whenever a message is taken after its share has expired.
+slow readers, so there are two brakes. Shares last their full time while readers that are seen to move
+(``SlowReaders``) hold a whole budget's worth. And since grpcio shows only whole messages, the count starts
+again once enough of the expired ones have been taken after all.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from math import inf
-from typing import Final
+from typing import Final, Protocol
 
 SMALL_BYTES: Final = 32 * 1024
 """Messages up to this size need no share."""
@@ -31,6 +34,8 @@ CROWD_PATIENCE_S: Final = 2.0
 """Counted from the first expiry."""
 CROWD_SPEEDUP: Final = 32
 """Shares expire this many times sooner while a crowd of stalled connections holds up the lanes."""
+SLOW_DIVISOR: Final = 4
+"""A crowd is slow, not stalled, if it takes this fraction of the messages whose shares have expired."""
 BUDGET_DIVISOR: Final = 4
 """Each budget is this fraction of ``direct_stream_bytes_max``."""
 
@@ -38,14 +43,47 @@ _Request = tuple[int, asyncio.Future[None]]
 """The size of a message, and the future that is resolved when its reader has a share."""
 
 
+class _Connection(Protocol):
+    stream_bytes: int
+
+
+class SlowReaders:
+    """The connections that have taken a part of a buffered message within ``STALLED_S``."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._moved_at: OrderedDict[_Connection, float] = OrderedDict()  # oldest first
+
+    def note(self, connection: _Connection) -> None:
+        self._moved_at[connection] = self._loop.time()
+        self._moved_at.move_to_end(connection)
+        self._forget_stalled()
+
+    def forget(self, connection: _Connection) -> None:
+        self._moved_at.pop(connection, None)
+
+    def __contains__(self, connection: _Connection) -> bool:
+        self._forget_stalled()
+        return connection in self._moved_at
+
+    def held_bytes(self) -> int:
+        self._forget_stalled()
+        return sum([connection.stream_bytes for connection in self._moved_at])
+
+    def _forget_stalled(self) -> None:
+        stalled_at = self._loop.time() - STALLED_S
+        while self._moved_at and next(iter(self._moved_at.values())) < stalled_at:
+            self._moved_at.popitem(last=False)
+
+
 class SendBudget:
     """The bytes of the large messages that are being written: in each half, at most half of ``bytes_max``
     or a single message."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, bytes_max: int) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, bytes_max: int, slow: SlowReaders) -> None:
         self._loop = loop
-        self._for_lanes = _Pool(loop, bytes_max // 2, CROWD_SPEEDUP)
-        self._for_others = _Pool(loop, bytes_max // 2, 1)
+        self._for_lanes = _Pool(loop, bytes_max // 2, lambda: slow.held_bytes() < bytes_max)
+        self._for_others = _Pool(loop, bytes_max // 2, lambda: False)
         self._lanes: dict[str, object] = {}  # the reader in each connection's lane
 
     def admit(self, reader: object, connection: str, size: int) -> bool:
@@ -68,7 +106,7 @@ class SendBudget:
     def note_taken(self, reader: object, connection: str) -> None:
         """Note that the transport has taken a message of ``reader``."""
         if self._lanes.get(connection) == reader and reader not in self._for_lanes:
-            self._for_lanes.expiring_since = inf
+            self._for_lanes.note_taken_late()
 
     def release(self, reader: object, connection: str) -> None:
         """Return the share of ``reader``, if it has one or waits for one."""
@@ -87,12 +125,15 @@ class SendBudget:
 class _Pool:
     """Shares of at most ``bytes_max`` in all, or a single share, and the readers that wait for one."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, bytes_max: int, crowd_speedup: int) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, bytes_max: int, may_hurry: Callable[[], bool]
+    ) -> None:
         self._loop = loop
         self._bytes_max = bytes_max
-        self._crowd_speedup = crowd_speedup
-        self.expiring_since = inf
-        """The first expiry since nobody waited, or since a reader proved to be only slow."""
+        self._may_hurry = may_hurry
+        self._expiring_since = inf
+        """The first expiry since nobody waited, or since the crowd proved to be only slow."""
+        self._expired = self._taken_late = 0  # messages since then
         self._bytes = 0
         self._shares: OrderedDict[object, tuple[int, float]] = OrderedDict()  # size and time, oldest first
         self._waiting: OrderedDict[str, OrderedDict[object, _Request]] = OrderedDict()
@@ -125,6 +166,14 @@ class _Pool:
             return
         self._serve()
 
+    def note_taken_late(self) -> None:
+        self._taken_late += 1
+        if SLOW_DIVISOR * self._taken_late >= self._expired:
+            self._restart_patience()
+
+    def _restart_patience(self) -> None:
+        self._expiring_since, self._expired, self._taken_late = inf, 0, 0
+
     def _fits(self, size: int) -> bool:
         return not self._shares or self._bytes + size <= self._bytes_max
 
@@ -153,21 +202,22 @@ class _Pool:
             if not granted.done():
                 self._grant(reader, size)
                 granted.set_result(None)
-        self.expiring_since = inf
+        self._restart_patience()
 
     def _expire_oldest(self) -> bool:
         """Free the oldest share and return True if it has expired. Otherwise serve again when it does."""
         reader, (_size, granted_at) = next(iter(self._shares.items()))
         now = self._loop.time()
-        is_crowd_stalled = now >= self.expiring_since + CROWD_PATIENCE_S
-        expiry = granted_at + STALLED_S / (self._crowd_speedup if is_crowd_stalled else 1)
+        is_crowd_stalled = now >= self._expiring_since + CROWD_PATIENCE_S and self._may_hurry()
+        expiry = granted_at + STALLED_S / (CROWD_SPEEDUP if is_crowd_stalled else 1)
         if expiry > now:
             if self._timer is None or self._timer.when() > expiry:
                 if self._timer is not None:
                     self._timer.cancel()
                 self._timer = self._loop.call_at(expiry, self._on_expiry)
             return False
-        self.expiring_since = min(self.expiring_since, now)
+        self._expiring_since = min(self._expiring_since, now)
+        self._expired += 1
         self._free(reader)
         return True
 

@@ -251,6 +251,7 @@ class Tails:
                     continue
                 page.end, position = following is None and number == len(ranges) - 1, following
                 await writer.write(message_of(page))
+                budget.note_taken(writer, connection)
                 budget.release(writer, connection)
         return revision
 

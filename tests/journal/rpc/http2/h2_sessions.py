@@ -546,6 +546,9 @@ class ServerSession(Session):
     def count_stream_bytes(self, _connection: object, more: int) -> None:
         self._stream_bytes += more
 
+    def took_part(self, _connection: object) -> None:
+        pass
+
     def opened(self, connection: Connection) -> bool:
         return True
 

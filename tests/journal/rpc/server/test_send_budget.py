@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
-from journal.rpc.server.send_budget import CROWD_PATIENCE_S, SMALL_BYTES, STALLED_S, SendBudget
+from journal.rpc.server.send_budget import CROWD_PATIENCE_S, SMALL_BYTES, STALLED_S, SendBudget, SlowReaders
 from tests.journal.rpc.server.test_shares import on_virtual_time
 
 MB = 2**20
 
 
-def full_budget():
+def full_budget(slow=None):
     """Return a budget whose lanes are full, of the readers and connections "a" and "b"."""
-    budget = SendBudget(asyncio.get_running_loop(), 4 * MB)
+    loop = asyncio.get_running_loop()
+    budget = SendBudget(loop, 4 * MB, slow or SlowReaders(loop))
     assert [budget.admit(name, name, MB) for name in "abc"] == [True, True, False]
     return budget
 
@@ -74,6 +76,29 @@ async def test_crowd_that_stalls_at_once_delays_a_reader_briefly_and_later_ones_
     assert clock.now <= CROWD_PATIENCE_S + 2 * STALLED_S
     await asyncio.gather(*[budget.wait(name, name, MB) for name in "xy"])
     assert clock.now > CROWD_PATIENCE_S + 2.5 * STALLED_S
+
+
+@on_virtual_time
+async def test_stalled_crowd_is_hurried_although_one_of_them_reads_slowly(_shares, clock):
+    budget = full_budget()
+    for reader in range(60):
+        budget.wait(reader, f"{reader}", MB)
+    asyncio.get_running_loop().call_later(3.2 * STALLED_S, budget.note_taken, "a", "a")
+    await budget.wait("reads", "reads", MB)
+    assert clock.now <= CROWD_PATIENCE_S + 2 * STALLED_S
+
+
+@on_virtual_time
+async def test_crowd_is_hurried_only_once_the_slow_readers_that_hold_a_budget_have_stalled(_shares, clock):
+    budget = full_budget(slow := SlowReaders(asyncio.get_running_loop()))
+    granted = [budget.wait(reader, f"{reader}", MB) for reader in range(60)]
+    connection = Mock(stream_bytes=4 * MB)
+    while clock.now < 6 * STALLED_S:
+        slow.note(connection)
+        await asyncio.sleep(STALLED_S / 2)
+    assert sum(share.done() for share in granted) <= 2 * 6
+    await granted[-1]
+    assert clock.now <= 8 * STALLED_S
 
 
 @on_virtual_time

@@ -18,6 +18,7 @@ from journal.rpc.http2 import frames
 from journal.rpc.http2.client import headers_of
 from journal.rpc.http2.frames import DATA, HEADERS, RST_STREAM, Code, frame
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server import send_budget
 from journal.rpc.server.connections import greedy_or_stalled
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
@@ -168,6 +169,27 @@ async def test_over_the_total_stream_buffer_limit_the_longest_stalled_consumer_l
         await here.put(b"l", bytes(105_000))
         await eventually(lambda: here.node.counters.limits_hit["direct_stream_bytes_max"])
         assert max(one.stream_bytes for one in other_connections(here)) > 105_000
+
+
+@guest
+async def test_over_the_total_stream_buffer_limit_a_slow_reader_outlasts_a_stalled_one(monkeypatch) -> None:
+    monkeypatch.setattr(send_budget.SlowReaders, "_forget_stalled", lambda _slow: None)
+    begin = frames.PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+    async with (
+        served(edge=EdgeLimits(direct_stream_bytes_max=150_000)) as here,
+        client_of(here, begin) as slow,
+        client_of(here, begin) as stalled,
+    ):
+        monkeypatch.setattr(send_budget.SendBudget, "admit", lambda *_: True)
+        await here.put(b"k", bytes(100_000))
+        await slow.send(a_tail(1))
+        assert [(await slow.frame())[0] for _ in range(2)] == [HEADERS, DATA]
+        await slow.send(frames.window_update(1, 100))
+        assert (await slow.frame())[0] == DATA
+        await stalled.send(a_tail(1))
+        await eventually(lambda: here.node.counters.limits_hit["direct_stream_bytes_max"])
+        await slow.send(frames.window_update(1, 100))
+        assert (await slow.frame())[0] == DATA
 
 
 @guest

@@ -240,6 +240,14 @@ async def test_tail_begins_only_after_a_deferred_fold(monkeypatch) -> None:
 
 
 @guest
+async def test_send_budget_learns_that_a_page_of_a_snapshot_was_taken(monkeypatch) -> None:
+    monkeypatch.setattr("journal.rpc.server.send_budget.SendBudget.note_taken", note_taken := Mock())
+    async with served() as here, plain_tail(here, pb.TailRequest(snapshot=pb.SNAPSHOT_MODE_FIRST)) as read:
+        assert (await read()).snapshot.end
+        await eventually(lambda: note_taken.called)
+
+
+@guest
 async def test_tail_from_a_future_or_compacted_revision_fails() -> None:
     async with served() as here:
         for _ in range(5):
