@@ -64,7 +64,8 @@ def transfer_leader(target: Target, node: int | None) -> None:
 def compact(target: Target, revision: int | None, keep: int, wait_s: float, force: bool) -> None:
     """Delete old history.
 
-    Revisions below REVISION can no longer be read with --at. `synod retention` compacts automatically.
+    Revisions below REVISION can no longer be read with --at. The nodes delete them in the background, so disk
+    space returns later. `synod retention` compacts automatically.
     """
 
     async def run(journal: Journal) -> tuple[int, int]:
@@ -82,8 +83,8 @@ def compact(target: Target, revision: int | None, keep: int, wait_s: float, forc
         return wanted, compacted
 
     wanted, compacted = with_journal(target, run, forever=True)
-    text = f"history below revision {compacted} is deleted" if compacted else "nothing to compact"
-    emit(target.as_json, {"compacted": compacted}, text)
+    text = f"history below revision {compacted} is compacted; the nodes delete it in the background"
+    emit(target.as_json, {"compacted": compacted}, text if compacted else "nothing to compact")
     if compacted < wanted:
         raise rejected(
             f"revisions {compacted} to {wanted} were kept: event rules have not seen them within"

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from journal.security.access import IDENTITY_VARIABLE
 from synod.cli.failures import DONE, FAILED
 from synod.cli.options import PORT, dir_option, examples, identity_option, json_option, option
 from synod.cli.output import emit
@@ -26,7 +27,9 @@ from synod.cli.output import emit
     type=click.Path(path_type=Path),
     help="The Docker engine's socket.  [default: that of DOCKER_HOST; /var/run/docker.sock]",
 )
-@identity_option("An operator's identity, for trial tasks on a machine that is no server.")
+@identity_option(
+    f"An operator's identity, for trial tasks on a machine that is no server (env {IDENTITY_VARIABLE})."
+)
 @json_option
 def doctor(
     folder: Path, ports: tuple[int, ...], docker_socket: Path | None, identity: Path | None, as_json: bool

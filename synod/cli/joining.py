@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from journal.errors import JournalError, Unavailable
+from journal.security.access import IDENTITY_VARIABLE
 from journal.security.credentials import Credentials, CredentialsUnusable
 from synod.cli.failures import misuse, validating
 from synod.cli.options import InSeconds, connection_options, identity_option, option, options, parse_endpoints
@@ -20,7 +21,10 @@ if TYPE_CHECKING:
 NEEDS_IDENTITY = "--join-token needs --identity, the directory to store the certificate in"
 
 own_identity_options = options(
-    identity_option("Certificate directory.  [default: identity/ in --dir, if it exists]"), connection_options
+    identity_option(
+        f"Certificate directory (env {IDENTITY_VARIABLE}).  [default: identity/ in --dir, if it exists]"
+    ),
+    connection_options,
 )
 certificate_hours_option = option(
     "--certificate-hours",

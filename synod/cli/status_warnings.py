@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 def retention_warnings(statuses: Iterable[NodeStatus]) -> Iterator[str]:
     """Yield a warning if the history grows without anybody having chosen so."""
-    if any(status.retention is not None and not status.retention.is_chosen for status in statuses):
+    # At revision 0 it is too early to tell: a new cluster's first commit may set the retention.
+    if any(status.revision and status.retention and not status.retention.is_chosen for status in statuses):
         yield f"alarm: all history is kept, and will fill the disks: {SET_COMMAND} limits it"
 
 

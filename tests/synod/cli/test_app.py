@@ -43,6 +43,12 @@ def test_every_command_says_what_it_does_with_examples(
     assert f"synod {' '.join(path)}" in text.partition("Examples:")[2]
 
 
+@pytest.mark.parametrize("program", ["node", "agent", "balancer", "doctor"])
+def test_help_names_the_environment_variables_that_a_program_reads(program: str) -> None:
+    for parameter in app.commands[program].params:
+        assert not parameter.envvar or parameter.envvar in parameter.help
+
+
 def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
     text = capsys.readouterr().out

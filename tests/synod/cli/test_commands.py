@@ -303,7 +303,8 @@ def test_nobody_at_the_endpoints_is_3_and_quick(synod: Synod) -> None:
 def test_compact(synod: Synod, here: LocalCluster) -> None:
     first = revision(synod("put", "z/key", "old").out)
     second = revision(synod("put", "z/key", "new").out)
-    assert synod("compact", str(second)).code == 0
+    done = synod("compact", str(second))
+    assert done.code == 0 and "in the background" in done.out
     for endpoint in here.endpoints:
         # A read of the past asks no other node. One of the present makes this node learn of the compaction.
         assert synod("get", "z/key", "--endpoints", endpoint).out == "new"

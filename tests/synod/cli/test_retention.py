@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import boto3
 import pytest
@@ -13,12 +14,19 @@ from botocore.exceptions import ClientError
 
 from api.events import routing
 from cluster.records.events import Routed
+from journal.model.retention import Retention
 from journal.sync import connect
+from synod.cli.status_warnings import retention_warnings
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.support.paced import until
 from tests.support.small_disk import churn, is_filled, is_taken, small_disk
 from tests.synod.cli.conftest import FAST, READY_S
+
+
+@pytest.mark.parametrize(("revision", "warns"), [(0, False), (1, True)])
+def test_unbounded_history_is_reported_only_after_the_first_commit(revision, warns):
+    assert any(retention_warnings([SimpleNamespace(revision=revision, retention=Retention())])) is warns
 
 
 def test_an_older_cluster_keeps_everything_until_one_command_bounds_it(synod, tmp_path):
