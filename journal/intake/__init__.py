@@ -5,5 +5,6 @@
 * ``fair_queue``: fair queueing between clients on congested links.
 * ``footprint``: limits on the memory and storage that an offer would cost. ``when_full``: full-disk policy.
 * ``compares``: conditions on key contents, evaluated by the leader.
+* ``rewrites``: equivalent offers that skip tombstones. ``aside``: offers that wait for a long check.
 * ``read_barriers``: reads waiting for this node to apply everything committed before them.
 """

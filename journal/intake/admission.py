@@ -5,6 +5,7 @@ The path of an offer::
     submit -> queue -> next_entry (the early check) -> in flight in a slot -> folded -> reply
                           |                 |
                           |                 +-> parked until a slot is folded, then queued again
+                          +-> set aside for a long check of its ranges (``aside``), then queued again
                           +-> answered immediately: a duplicate, or certain to be rejected
 
 When the links are congested, clients' batches wait in a ``FairQueue`` before they enter the queue.
@@ -29,18 +30,19 @@ second run, in the fold, is authoritative.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import field, replace
 from functools import partial
 from typing import Any, TypeVar
 
 from journal.entries import pack_offers
 from journal.errors import JournalError, Overloaded
+from journal.intake.aside import SetAside
 from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.entry_check import Decoded
 from journal.intake.fair_queue import FairQueue, backlog_share, is_disk_bound_commit
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
-from journal.intake.rewrites import RawOffer, count_tombstones, rewritten
+from journal.intake.rewrites import RawOffer, count_tombstones, has_old_condition, rewritten
 from journal.limits import Limits
 from journal.offers import (
     ADJUST,
@@ -73,6 +75,9 @@ LARGE_BATCH_BYTES = 64 * 1024
 MEASURED_WORK = 256
 """The leader estimates a batch's memory and storage use if its CPU cost exceeds its offer count by this."""
 
+CHECK_STEP_DIVISOR = 4
+"""A long check does 1/N of an entry's work in each turn, and as much again as other offers took meanwhile."""
+
 _KEYED = frozenset((PUT, DELETE, ADJUST, SET_ADD, SET_REMOVE))
 """Mutations whose first operand is the one key that they write."""
 
@@ -83,9 +88,10 @@ _NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
 class Submission:
     """One pending client batch and its verdicts so far."""
 
-    __slots__ = ("may_rewrite", "missing", "raw", "reply", "revoked", "verdicts")
+    __slots__ = ("is_aside", "may_rewrite", "missing", "raw", "reply", "revoked", "verdicts")
 
     def __init__(self, raw: RawBatch, reply: Reply, *, may_rewrite: bool = True) -> None:
+        self.is_aside = False
         self.may_rewrite = may_rewrite
         self.raw = raw
         self.reply = reply
@@ -93,6 +99,11 @@ class Submission:
         self.missing = len(raw.offers)
         # A revocation always makes the work ``UNKNOWN``, so other batches need not be searched for one.
         self.revoked = _revoked_by(raw) if raw.work >= UNKNOWN else ()
+
+    @property
+    def sender(self) -> Hashable:
+        """What the offers that must stay in order have in common: their client, or else this batch."""
+        return self.raw.client or self
 
 
 @dataclass(slots=True)
@@ -148,6 +159,8 @@ class Admission:
         self._inflight: dict[Slot, Proposal] = {}
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[_Part]] = {}
+        self._aside = SetAside[_Part](space)
+        self._proposed_work = 0  # since the last step of a long check
         self._worthwhile: set[bytes] = set()  # the cache of ``count_tombstones``
         self._is_held = False
         """True while the first queued offer must wait for an in-flight entry to be folded."""
@@ -186,6 +199,11 @@ class Admission:
         return len(self._queue)
 
     @property
+    def has_checks(self) -> bool:
+        """True while ``check_step`` should be called in every turn."""
+        return bool(self._aside.clients) or self._aside.check is not None
+
+    @property
     def idle(self) -> bool:
         return self.offers == 0
 
@@ -197,9 +215,10 @@ class Admission:
         limits, size = self._limits, len(raw.data)
         must_wait = is_from_client and self._backlog.must_wait(raw.client, size)
         offers_max, bytes_max = limits.offers_inflight_max, limits.inflight_bytes_max
-        if self.offers + len(raw.offers) > (backlog_share(offers_max) if must_wait else offers_max):
+        is_slow = must_wait or (bool(self._aside.clients) and self._may_be_set_aside(raw))
+        if self.offers + len(raw.offers) > (backlog_share(offers_max) if is_slow else offers_max):
             raise Overloaded("offers_inflight_max", offers_max, RETRY_AFTER_MS)
-        if self.bytes + size > (backlog_share(bytes_max) if must_wait else bytes_max):
+        if self.bytes + size > (backlog_share(bytes_max) if is_slow else bytes_max):
             raise Overloaded("inflight_bytes_max", bytes_max, RETRY_AFTER_MS)
         if not raw.offers:
             reply([])
@@ -238,6 +257,9 @@ class Admission:
         queue = self._queue
         while queue and seen < limits.entry_work_max:
             part = queue[0]
+            if self._aside.clients and self._waits_for_check(part):
+                seen += 1
+                continue
             if len(part.submission.raw.data) >= LARGE_BATCH_BYTES:
                 if _repeats(part, proposal):
                     break
@@ -299,16 +321,79 @@ class Admission:
 
     def _rewrite(self, part: _Part, slot: int | None) -> RawOffer | Rejected | None:
         """Advance the rewrite of the first queued offer, and return its result, which is valid only at the
-        start of ``slot``. Return None if it is unfinished, or must wait for earlier slots to be folded."""
-        space = self._space
+        start of ``slot``. Return None if it is unfinished, must wait for earlier slots to be folded, or has
+        been set aside."""
+        space, work_max = self._space, self._limits.entry_work_max
         self._is_held = bool(self._inflight) if slot is None else slot != space.applied + 1
         if self._is_held:
             return None
         if part.rewriting is None or part.rewriting[0] != space.revision:
             assert part.indexes is not None
-            offer = part.submission.raw.offers[part.indexes[0]]
-            part.rewriting = space.revision, rewritten(offer, space, self._limits)
-        return _within(part.rewriting[1], self._limits.entry_work_max)
+            raw = part.submission.raw
+            offer = raw.offers[part.indexes[0]]
+            if space.early_verdicts(raw.client, raw.base, [offer]):
+                return tuple(offer)  # the early check answers it
+            is_unchanged = has_old_condition(offer, space) and self._aside.try_check(offer, work_max)
+            if is_unchanged is None:
+                self._dequeue_aside()
+                # A new part, because the offer must be measured again when it returns.
+                unmeasured = _Part(part.submission, part.indexes, UNKNOWN, waited=part.waited)
+                self._aside.add(part.submission.sender, offer, unmeasured)
+                return None
+            part.rewriting = space.revision, rewritten(offer, is_unchanged, space, self._limits)
+        return _within(part.rewriting[1], work_max)
+
+    # -- long checks ------------------------------------------------------------
+
+    def check_step(self) -> bool:
+        """Advance the check of an offer that is set aside, and queue the offer if that finishes. Return
+        whether another turn is needed. No slot may be partly folded."""
+        aside, work_max = self._aside, self._limits.entry_work_max
+        work, self._proposed_work = min(work_max, work_max // CHECK_STEP_DIVISOR + self._proposed_work), 0
+        if aside.is_returning or (self._queue and self._queue[0] is aside.checked):
+            return False  # the offer still needs its check
+        if part := aside.step(work):
+            self._queue.append(part)
+        return aside.check is not None
+
+    def _may_be_set_aside(self, raw: RawBatch) -> bool:
+        """Return whether a batch may wait for long checks. Such batches must leave room for the others."""
+        return raw.client in self._aside.clients or (
+            raw.work >= UNKNOWN and any(offer[4] for offer in raw.offers)
+        )
+
+    def _waits_for_check(self, part: _Part) -> bool:
+        """Set the first queued part aside if its client is. If it is the checked one, queue the client's
+        other parts behind it instead."""
+        sender, clients = part.submission.sender, self._aside.clients
+        if sender not in clients:
+            return False
+        if part is not self._aside.checked:
+            clients[sender][1].append(self._dequeue_aside())
+            return True
+        self._queue.popleft()
+        self._requeue(clients.pop(sender)[1])
+        return False
+
+    def _dequeue_aside(self) -> _Part:
+        """Remove the first queued part. Its batch stops counting as congestion, which would stall others."""
+        part = self._queue.popleft()
+        submission = part.submission
+        self._narrow(part, part.indexes or range(len(submission.raw.offers)))
+        if not submission.is_aside:
+            submission.is_aside = True
+            self._backlog.unanswered_bytes -= len(submission.raw.data)
+        return part
+
+    def _requeue(self, parts: list[_Part]) -> None:
+        """Put ``parts``, which were set aside, at the front of the queue."""
+        self._queue.extendleft(reversed(parts))
+        for part in parts:
+            if part.submission.is_aside:
+                part.submission.is_aside = False
+                self._backlog.unanswered_bytes += len(part.submission.raw.data)
+
+    # -- the queue and the slots in flight --------------------------------------
 
     def _park_repeat(self, part: _Part) -> bool:
         """If the first queued batch is a retry of one in flight, set it aside until that one is folded."""
@@ -445,6 +530,7 @@ class Admission:
     def proposed(self, slot: Slot, proposal: Proposal, now: float) -> None:
         assert slot not in self._inflight, slot
         proposal.proposed_at = now
+        self._proposed_work += proposal.work
         self._inflight[slot] = proposal
         self._writers.update(dict.fromkeys(proposal.keys, slot))
 
@@ -464,6 +550,8 @@ class Admission:
         """Reply with the verdicts of ``folded.slot``, and requeue the offers that waited for that slot."""
         slot = folded.slot
         self._is_held = False
+        if self._aside.check is not None:
+            self._aside.check.folded(folded)
         proposal = self._inflight.pop(slot, None)
         if proposal is not None:
             was_disk_bound = is_disk_bound_commit(now - proposal.proposed_at, sync_s)
@@ -490,6 +578,9 @@ class Admission:
         batches that were never proposed, and ``inflight`` for those that may still be chosen."""
         failed: dict[int, tuple[Submission, JournalError]] = {}
         self._queue.extend(self._backlog.take_all())
+        for _offer, parts in self._aside.clients.values():
+            self._requeue(parts)
+        self._aside = SetAside(self._space)
         for part in [*self._queue, *(part for parts in self._parked.values() for part in parts)]:
             submission = part.submission
             untouched = submission.missing == len(submission.verdicts)

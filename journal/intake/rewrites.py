@@ -11,6 +11,10 @@ the original, and no verdict that the original could not get. A range condition 
 could fail after a change of leader, and a compaction in between would let the early check reject a retry of
 an offer that is then accepted. The price is an empty pipeline, so only many tombstones justify a rewrite.
 
+The check of an old condition can take seconds, so it may run while other offers are folded (``RangeCheck``).
+It reads each key once, at some revision since it began, and sees the changes of every slot since it began.
+Together these cover all revisions from ``at`` to the present, without a second pass.
+
 The log then lacks the client's offer. A last condition that always holds, the *mark*, carries its digest, by
 which a retry is recognized (``node.requests.duplicates``).
 """
@@ -28,7 +32,7 @@ import msgpack
 from journal.intake.footprint import ROW_WORK, ROWS_TOGETHER
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX, Limits
 from journal.offers import DELETE, DELETE_RANGE, PUT, Reason, Rejected
-from journal.space import Space
+from journal.space import Folded, Space
 from journal.space.attempt import Attempt
 from journal.space.range_set import RangeSet, between
 from journal.space.record import MODIFIED, VERSION
@@ -43,7 +47,8 @@ MARKERS_PER_TOMBSTONE: Final = 16
 WORTHWHILE_MAX: Final = 4_096
 """The offers for which the leader remembers that it has counted that many."""
 TOMBSTONES_READ_MAX: Final = 2_000_000
-"""The tombstones that the leader reads for an old condition, where the index cannot skip them. Seconds."""
+"""The tombstones that the leader reads for an old condition, where the index cannot skip them. That takes
+seconds, for which other long checks wait (``aside``)."""
 DELETES_WORK_MAX: Final = 1_000_000
 """The work (``space.work``) that the leader spends on finding the keys of one offer's range deletes."""
 DELETES_MAX: Final = FOLD_DELETE_RANGE_KEYS_MAX
@@ -83,21 +88,65 @@ def count_tombstones(offer: RawOffer, space: Space, worthwhile: set[bytes]) -> S
     return bool(has_many), work
 
 
-def rewritten(offer: RawOffer, space: Space, limits: Limits) -> Steps[RawOffer | Rejected]:
+def has_old_condition(offer: RawOffer, space: Space) -> bool:
+    """Return whether the fold would scan the ranges of a raw offer's condition."""
+    return bool(offer[4]) and space.compacted <= offer[2] < space.conditions.recent_floor
+
+
+class RangeCheck:
+    """The check of an offer's old range condition. Slots may be folded between its steps, and after them."""
+
+    def __init__(self, offer: RawOffer, space: Space) -> None:
+        self.result: bool | Rejected | None = None
+        """True if no key in the ranges changed after ``at``, a permanent rejection if one did, False if that
+        takes too many records to tell, and None while the check is unfinished."""
+        self._at, self._ranges, self._space = offer[2], offer[4], space
+        self._revision = space.revision  # it has seen all slots up to this one
+        self._steps = _check_ranges(self._at, self._ranges, space)
+
+    def answers(self, offer: RawOffer) -> bool:
+        """Return whether ``result`` holds, or will hold, for a raw ``offer`` in the present state."""
+        if self._revision != self._space.revision or offer[4] != self._ranges:
+            return False
+        return bool(offer[2] >= self._at if self.result is True else offer[2] == self._at)
+
+    def advance(self, work_max: int) -> None:
+        """Do about ``work_max`` of the remaining work. No slot may be partly folded."""
+        work = 0
+        try:
+            while self.result is None and work <= work_max:
+                work += next(self._steps)
+        except StopIteration as finished:
+            self.result = finished.value or False  # None: an earlier step met a damaged record
+
+    def folded(self, folded: Folded) -> None:
+        """Check the keys of the slot that was just folded. The index of recent keys would not do: a busy
+        journal could evict them first, again and again."""
+        if folded.before != self._revision or folded.revision == folded.before:
+            return
+        self._revision, changed = folded.revision, self._space.changed
+        for index, (start, end) in enumerate(() if isinstance(self.result, Rejected) else self._ranges):
+            for key in changed.within(start, end, 1):
+                self.result = Rejected(Reason.RANGE, f"ranges[{index}]", key, changed.records[key][MODIFIED])
+                return
+
+
+def rewritten(
+    offer: RawOffer, is_unchanged: bool | Rejected, space: Space, limits: Limits
+) -> Steps[RawOffer | Rejected]:
     """Return an offer that is equivalent to a raw ``offer`` in the present state, maybe itself; or a
-    rejection that is permanent.
+    rejection that is permanent. ``is_unchanged``: the result of its ``RangeCheck``, or False without one.
 
     No key may change between the steps. A compaction may come, or frequent ones would starve the rewrite. The
     result counts only if ``offer`` then passes the early check, which covers its id, its reads, and a
     compaction beyond its ``at``.
     """
     sequence, label, at, reads, ranges, expect, mutations = offer
-    if ranges and space.compacted <= at < space.conditions.recent_floor:
-        is_unchanged = yield from _check_ranges(at, ranges, space)
-        if isinstance(is_unchanged, Rejected):
-            return is_unchanged
-        if is_unchanged:
-            at = space.revision
+    if isinstance(is_unchanged, Rejected):
+        # The key may have changed again, even before this offer came to share the check.
+        return replace(is_unchanged, revision=space.versions.current(is_unchanged.key)[MODIFIED])
+    if is_unchanged:
+        at = space.revision
     bytes_max = min(limits.offer_bytes_max, limits.batch_bytes_max) - len(msgpack.packb(offer))
     groups, _work = yield from _bounded(_replacements(mutations, space, bytes_max), DELETES_WORK_MAX)
     if groups is not None and groups != [[mutation] for mutation in mutations]:
@@ -151,8 +200,7 @@ def _has_tombstones(ranges: Ranges, space: Space, count: int) -> Steps[bool]:
 
 
 def _check_ranges(at: int, ranges: Ranges, space: Space) -> Steps[bool | Rejected]:
-    """Return True if no key in ``ranges`` changed after ``at``, a rejection if one did, and False if that
-    takes too many records to tell."""
+    """Return the result for a ``RangeCheck``, but maybe overlook the changes after the first step."""
     # The scan cannot skip the tombstones around a later deletion, so first ask both indexes for a change.
     recent = (0, "", space.conditions.recent_floor, (), ranges, (), ())
     if (rejected := space.doomed(recent)) is not None:

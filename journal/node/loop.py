@@ -46,6 +46,8 @@ TICK_SLACK_S = 0.001
 """Added to the timer, so that a tick fires slightly after its deadline by any clock, never before it."""
 LATE_TURNS_MAX = 4
 """A due tick waits up to this many loop iterations for queued messages: a heartbeat may avert an election."""
+CHECK_PAUSE_S = 0.001
+"""The pause after a step of a long range check, in which the disk's thread can take the interpreter lock."""
 DEFERRED_SLOTS_MAX, DEFERRED_BYTES_MAX = 32, 64 * 1024
 """Limits on the chosen entries whose fold a follower puts off (``NodeLoop._may_defer_fold``)."""
 
@@ -237,6 +239,8 @@ class NodeLoop:
             # Folding may have freed a slot or unparked an offer.
             self._propose(now)
             self.drain(now)
+        if self._admission.has_checks and not self._folding.is_mid_slot and self._admission.check_step():
+            self._driver.wake_in(CHECK_PAUSE_S)
         if self._core.owes_notice:
             wait_s = self._batching.notice_wait_s(now)
             if wait_s and not self._stopping:

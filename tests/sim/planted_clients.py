@@ -127,3 +127,20 @@ def leader_treats_all_old_ranges_as_unchanged(patch: pytest.MonkeyPatch) -> None
         return True
 
     patch.setattr(rewrites, "_check_ranges", check_ranges)
+
+
+@mutant(100, *REWRITES)
+def long_check_overlooks_the_slots_folded_meanwhile(patch: pytest.MonkeyPatch) -> None:
+    def folded(self, slot):
+        self._revision = slot.revision
+
+    patch.setattr(rewrites.RangeCheck, "folded", folded)
+
+
+@mutant(40, *REWRITES)
+def long_check_answers_for_an_older_condition(patch: pytest.MonkeyPatch) -> None:
+    def answers(self, offer):
+        return original(self, (*offer[:2], self._at, *offer[3:]))
+
+    original = rewrites.RangeCheck.answers
+    patch.setattr(rewrites.RangeCheck, "answers", answers)

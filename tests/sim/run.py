@@ -25,8 +25,10 @@ from journal.client import ClientConfig, Journal, OfferRejected, OfferUnknown, c
 from journal.connection import LOCAL, Connection
 from journal.connection_local import LocalConnection
 from journal.errors import JournalError, RecordDamaged, SpaceFull, StorageError
+from journal.intake.footprint import ROWS_TOGETHER
 from journal.node import Node
 from journal.offers import Offer, Put
+from journal.space.work import OPERATION
 from journal.types import Revision
 from synod.history.check import check
 from synod.history.client import record_json, record_tail, text
@@ -102,6 +104,9 @@ def _format(options: Options) -> Iterator[None]:
         # Not drawn with the options, which would change the run of every seed.
         (journal.space.spans, "SPAN_KEYS", (1, 2, 4, 16)[options.seed % 4]),
         (journal.intake.rewrites, "TOMBSTONES_MIN", (256, 1, 256, 3, 256, 1, 256)[options.seed % 7]),
+        # So that the check of an old condition on a few keys is a long one (``intake.aside``).
+        (journal.intake.rewrites, "OPERATION", 20 if options.seed % 7 in (1, 3) else OPERATION),
+        (journal.intake.rewrites, "ROWS_TOGETHER", 3 if options.seed % 7 in (1, 3) else ROWS_TOGETHER),
         (journal.space.live, "REINDEX_ROWS_MAX", (3, 20, 100)[options.seed % 3]),
         (journal.space.live, "REPLAY_KEYS_MAX", (0, 10, 50, 200, 8_192)[options.seed % 5]),
         (journal.space.copies, "KEYS_MIN", (1, 1, 8)[options.seed // 4 % 3]),

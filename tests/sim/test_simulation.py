@@ -57,21 +57,31 @@ def test_offers_succeed_with_two_full_disks_of_five() -> None:
 
 @pytest.mark.slow
 def test_invariants_hold_while_the_leader_rewrites_offers(monkeypatch: pytest.MonkeyPatch) -> None:
-    def rewritten(offer, space, limits):
-        result = yield from rewrites.rewritten(offer, space, limits)
+    def rewritten(offer, *arguments):
+        result = yield from rewrites.rewritten(offer, *arguments)
         if isinstance(result, tuple) and result != offer:
             rewritten_parts.add("condition" if result[2] != offer[2] else "delete")
         return result
 
+    def folded(check, slot):
+        note_slot(check, slot)
+        if check.result is None and slot.revision > slot.before:
+            rewritten_parts.add("long check")
+
     rewritten_parts: set[str] = set()
+    note_slot = rewrites.RangeCheck.folded
+    monkeypatch.setattr(rewrites.RangeCheck, "folded", folded)
     monkeypatch.setattr(admission, "rewritten", rewritten)
     settings = ["weights=1,0,0,0,4,0,0,1,0,0,0", "recent_bytes=0", "nodes=3", "crash_s=1", "storm_s=3"]
+    settings += ["pause_s=0.02", "clients=4", "workers=3"]
     for seed in range(1, 200, 7):  # for these, one tombstone is enough (``run._format``)
         result = simulate(draw(seed).with_settings(settings))
         assert result.ok, failure(result, replay=replay_command(result.options, settings))
-        if rewritten_parts == {"condition", "delete"}:
+        if rewritten_parts == {"condition", "delete", "long check"}:
             return
-    pytest.fail(f"expected rewritten conditions and deletes, got {rewritten_parts}")
+    pytest.fail(
+        f"expected rewritten conditions and deletes, and a slot during a check; got {rewritten_parts}"
+    )
 
 
 EVERYTHING = (

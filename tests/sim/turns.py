@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 RULE = "no turn of a node grows with what waits for it"
 
+CHECK_STEP_S: Final = 0.005
 EVERYTHING: Final = 1 << 30
 Units = Callable[[Any], int]
 """Maps a call's return value to the units of work that it did."""
@@ -52,6 +53,24 @@ def set_small_budgets(node: Node) -> None:
     node.parts.folding.work_max = limits.turn_work_max
     node.parts.reads._answers_max = limits.turn_answers_max
     node.parts.leases._leases._checks_max = limits.lease_looks_max
+    _pace_checks(node)
+
+
+def _pace_checks(node: Node) -> None:
+    """Let time pass between the steps of a long range check, so that slots and faults come between them."""
+    check_step, due_at = node.parts.admission.check_step, 0.0
+
+    def paced() -> bool:
+        nonlocal due_at
+        assert not node.parts.folding.is_mid_slot, "a check would read a partly folded key space"
+        now = node._clock.now()
+        if now < due_at <= now + 2 * CHECK_STEP_S:
+            node.parts.driver.wake_in(due_at - now)
+            return False
+        due_at = now + CHECK_STEP_S
+        return check_step()
+
+    node.parts.admission.check_step = paced  # type: ignore[method-assign]
 
 
 class _CongestedQueue(FairQueue):

@@ -90,14 +90,24 @@ class Leader:
         while self.admission.waiting:
             self.turn()
 
-    def fold(self) -> None:
+    def fold_slot(self) -> None:
+        value = self.in_flight.pop(0)
+        folded = self.world.fold(value)
+        self.commits += commits(folded.slot, value, folded.outcome)
+        self.admission.folded(folded, value, now=0.0, sync_s=0.0)
+
+    def fold_queued(self) -> None:
+        """Decide all offers but those that wait for a long check."""
         self.propose()
         while self.in_flight:
-            value = self.in_flight.pop(0)
-            folded = self.world.fold(value)
-            self.commits += commits(folded.slot, value, folded.outcome)
-            self.admission.folded(folded, value, now=0.0, sync_s=0.0)
+            self.fold_slot()
             self.propose()
+
+    def fold(self) -> None:
+        self.fold_queued()
+        while self.admission.has_checks:
+            self.admission.check_step()
+            self.fold_queued()
         assert self.admission.idle and self.admission.waiting_bytes == 0
 
     def decide(self, *offers: Offer, client: bytes = b"") -> list[Verdict]:

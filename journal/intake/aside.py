@@ -1,0 +1,65 @@
+"""Offers that wait outside the leader's queue while their old range conditions are checked. PURE.
+
+Such a check can take seconds (``rewrites.RangeCheck``). Meanwhile other clients' offers pass, and those of
+the same client wait behind it, to keep their order. One check runs at a time, in the order of arrival, so the
+cost for each turn and each slot does not grow with the waiting offers.
+
+A checked offer returns to the *back* of the queue, so that many of them cannot starve the others. Its client
+stays set aside until the offer has reached the front, because that client's later offers may be ahead of it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Generic, TypeVar
+
+from journal.intake.rewrites import RangeCheck, RawOffer
+from journal.offers import Rejected
+from journal.space import Space
+
+T = TypeVar("T")
+
+
+class SetAside(Generic[T]):
+    """For each client that is set aside, the part of a batch whose offer is checked, and the later parts."""
+
+    def __init__(self, space: Space) -> None:
+        self._space = space
+        self.clients: OrderedDict[Hashable, tuple[RawOffer, list[T]]] = OrderedDict()
+        self.check: RangeCheck | None = None
+        """The current check. It must be told of every folded slot."""
+        self.checked: T | None = None
+        """The part that was returned with a finished ``check``, until the next ``step``."""
+
+    @property
+    def is_returning(self) -> bool:
+        """True while the client of ``checked`` is still set aside for it."""
+        return bool(self.clients) and next(iter(self.clients.values()))[1][0] is self.checked
+
+    def add(self, client: Hashable, offer: RawOffer, part: T) -> None:
+        """Set ``client`` aside until ``offer``, the only one of ``part``, is checked."""
+        assert client not in self.clients, client
+        self.clients[client] = offer, [part]
+
+    def step(self, work_max: int) -> T | None:
+        """Advance the check of the first client's offer. Return its part once the check has finished."""
+        self.checked = None
+        if not self.clients:
+            self.check = None
+            return None
+        offer, parts = next(iter(self.clients.values()))
+        if self.check is None or not self.check.answers(offer):
+            self.check = RangeCheck(offer, self._space)
+        self.check.advance(work_max)
+        if self.check.result is not None:
+            self.checked = parts[0]
+        return self.checked
+
+    def try_check(self, offer: RawOffer, work_max: int) -> bool | Rejected | None:
+        """Return the result of the check for ``offer``; None if it is unknown after ``work_max`` of work."""
+        check = self.check
+        if check is None or not check.answers(offer):
+            check = RangeCheck(offer, self._space)
+            check.advance(work_max)
+        return check.result
