@@ -18,6 +18,7 @@ from typing import Any
 
 import psutil
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from structlog.dev import ConsoleRenderer, plain_traceback
@@ -149,6 +150,13 @@ def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
             "SYNOD_ACME_DIRECTORY",
         ):
             monkeypatch.delenv(name)
+
+
+@pytest.fixture(autouse=True)
+def _default_logs_afterwards() -> Iterator[None]:
+    """A program that runs in a test directs the process's logs to a stream that closes with that test."""
+    yield
+    structlog.reset_defaults()
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -52,13 +52,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         local.stop()
 
 
-@pytest.fixture(autouse=True)
-def _logs_as_before() -> Iterator[None]:
-    """``run`` sets the process's logs up, towards a stream that is this test's own."""
-    yield
-    structlog.reset_defaults()
-
-
 class Console:
     def __init__(self, journal: Journal, feed: ClusterFeed) -> None:
         self.journal, self.feed = journal, feed

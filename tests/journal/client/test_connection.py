@@ -181,6 +181,7 @@ async def test_tail_delivers_contiguous_revisions_filtered_by_prefix(
     async with world(kind, real) as w:
         verdicts = await w.submit(*[w.put(b"%02d" % i) for i in range(8)])
         after = Revision(verdicts[0] - 1)  # type: ignore[operator]
+        await w.follower.get([], at=None, consistency=LINEARIZABLE)  # or ``after`` may be in its future
         for connection, prefixes in ((w.leader, []), (w.follower, [w.prefix + b"03"])):
             revisions = []
             position = after
