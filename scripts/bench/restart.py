@@ -7,11 +7,13 @@ started again, round after round. It serves when a linearizable read that is sen
 from __future__ import annotations
 
 import time
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING
 
 import trio
 
-from journal.connection import LINEARIZABLE
+from journal.connection import LINEARIZABLE, Connection
 from journal.errors import JournalError
 from journal.rpc.client.connector import new_connector
 from scripts.bench.fill import fill, fill_etcd
@@ -51,26 +53,30 @@ async def restart(bench: Bench) -> list[Result]:
 
 async def start_s(bench: Bench) -> float:
     """Kill a follower of ours, and return the time from its start until it serves."""
+    async with restarted(bench) as (_connection, seconds):
+        return seconds
+
+
+@asynccontextmanager
+async def restarted(bench: Bench) -> AsyncIterator[tuple[Connection, float]]:
+    """Kill a follower of ours and start it. Once it serves, yield a connection to it and the time taken."""
     leader = await trio.to_thread.run_sync(bench.cluster.leader)
     node = next(node for node in bench.cluster.nodes if node != leader)
     await trio.to_thread.run_sync(check_nodes, bench.cluster)
     await trio.to_thread.run_sync(bench.cluster.kill_node, node)
     began = time.monotonic()
     await trio.to_thread.run_sync(bench.cluster.start_node, node)
-    connector = new_connector(cluster=bench.cluster.cluster_id)
-    with trio.fail_after(GIVE_UP_S):
-        try:
+    async with aclosing(new_connector(cluster=bench.cluster.cluster_id)) as connector:
+        with trio.fail_after(GIVE_UP_S):
             while True:
-                connection = await connector.connect(bench.cluster.endpoint(node))
-                try:
-                    await connection.get([b"bench"], at=None, consistency=LINEARIZABLE)
-                    return time.monotonic() - began
-                except JournalError:
-                    await trio.sleep(RETRY_S)
-                finally:
-                    await connection.aclose()
-        finally:
-            await connector.aclose()
+                async with aclosing(await connector.connect(bench.cluster.endpoint(node))) as connection:
+                    try:
+                        await connection.get([b"bench"], at=None, consistency=LINEARIZABLE)
+                    except JournalError:
+                        await trio.sleep(RETRY_S)
+                    else:
+                        yield connection, time.monotonic() - began
+                        return
 
 
 async def _of_etcd(bench: Bench) -> float:

@@ -21,15 +21,16 @@ import psutil
 import trio
 
 from journal.client import ClientConfig, Journal, connect
+from journal.connection import LINEARIZABLE
 from journal.errors import JournalError
-from journal.offers import Offer, Put
+from journal.offers import Offer, Put, prefix_range
 from scripts.bench import tls
 from scripts.bench.aged import past
 from scripts.bench.aged.operations import OPERATIONS, Clients, Operation
 from scripts.bench.bench import SCAN_KEYS, SCAN_VALUE_BYTES, Bench, Row
 from scripts.bench.loads import cpu_s
 from scripts.bench.nodes import check_nodes, settled
-from scripts.bench.restart import start_s
+from scripts.bench.restart import restarted, start_s
 from scripts.bench.results import Result, reason_of
 from scripts.bench.tails import allocated_mb
 
@@ -126,6 +127,7 @@ async def _operations(phase: str, new: Side, old: Side) -> list[Result]:
         (_row(f"{phase}the leader's memory", "MB", None), _memory_mb),
         (_row(f"{phase}idle nodes' CPU time", "ms/s"), _idle_ms_per_s),
         (_row(f"{phase}a node is started until it serves", "s"), lambda side: start_s(side.bench)),
+        (_row(f"{phase}its first scan of {SCAN_KEYS:,} keys", "ms"), _first_scan_ms),
     ]
     for side in (new, old):
         await trio.to_thread.run_sync(check_nodes, side.bench.cluster)
@@ -153,6 +155,17 @@ async def _median_ms(operation: Operation, side: Side) -> float:
                 await operation(clients)
                 times_ms.append((time.perf_counter() - began) * 1000)
     return statistics.median(times_ms)
+
+
+async def _first_scan_ms(side: Side) -> float:
+    """Time a scan at a node that has just started, and so has none of the keys in its cache."""
+    async with restarted(side.bench) as (connection, _seconds):
+        began = time.perf_counter()
+        start, end = prefix_range(b"scan/")
+        page = await connection.scan(start, end, at=None, consistency=LINEARIZABLE, limit_keys=SCAN_KEYS)
+        elapsed_ms = (time.perf_counter() - began) * 1000
+    assert len(page.items) == SCAN_KEYS, len(page.items)
+    return elapsed_ms
 
 
 async def _snapshot_s(side: Side) -> float:
