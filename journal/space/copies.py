@@ -10,14 +10,17 @@ stored and recovered with the rest of the span. Once it is long, the span is cop
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 import msgpack
 
 from journal.errors import RecordDamaged
 from journal.space import plain
-from journal.space.record import PAYLOAD, Stored
+from journal.space.range_set import between
+from journal.space.record import MODIFIED, PAYLOAD, Stored
 from journal.space.spans import Copy, Span
 from journal.storage import Reader
 from journal.storage.records import SPANS, verify_checksum, with_checksum
@@ -32,6 +35,7 @@ SAMPLE_STEP: Final = 8
 """One key in this many is tested, to estimate how many are cached."""
 KEPT_MAX: Final = 8
 """The copies that stay in memory after they were read."""
+DROPPED_TOGETHER: Final = 32
 RENEW_DIVISOR, DROP_DIVISOR = 16, 2
 """A span is copied again once 1/N of its keys have changed. If more do meanwhile, its copy is dropped."""
 
@@ -44,25 +48,6 @@ def is_due(span: Span) -> bool:
     """Return whether ``span`` should be copied."""
     keys = len(span.keys or ())
     return keys >= KEYS_MIN and (span.copy is None or RENEW_DIVISOR * len(span.copy.outdated) > keys)
-
-
-def is_worthless(span: Span) -> bool:
-    return span.copy is not None and DROP_DIVISOR * len(span.copy.outdated) > len(span.keys or ())
-
-
-def size_max(span: Span) -> int:
-    return AVERAGE_BYTES_MAX * len(span.keys or ())
-
-
-def pack(span: Span, revision: int, current: Callable[[bytes], Stored]) -> tuple[bytes | None, int]:
-    """Return (a copy of ``span`` at the present ``revision``, or None if it is too large; the bytes read)."""
-    payloads, size, limit = [], 0, size_max(span)
-    for key in span.keys or ():
-        payloads.append(current(key)[PAYLOAD])
-        size += len(key) + len(payloads[-1])
-        if size > limit:
-            return None, size
-    return with_checksum(copy_key(span.start), msgpack.packb([revision, span.keys, payloads])), size
 
 
 def read(reader: Reader, span: Span) -> dict[bytes, Stored]:
@@ -79,8 +64,91 @@ def read(reader: Reader, span: Span) -> dict[bytes, Stored]:
         records = plain.parse_all(keys, payloads) if revision == span.copy.revision else {}
     except (RecordDamaged, ValueError, TypeError):
         return {}
-    _drop(records, span.copy.outdated)
+    _discard(records, span.copy.outdated)
     return records
+
+
+class Copies:
+    """Decides which spans are copied, and when."""
+
+    def __init__(self, store: Callable[[Span, bytes | None], None]) -> None:
+        """``store`` writes a span together with its copy, or with the deletion of that."""
+        self.size = 0
+        """The bytes of all copies."""
+        self.waiting: OrderedDict[Span, None] = OrderedDict()
+        self._copied: OrderedDict[Span, None] = OrderedDict()
+        self._store = store
+
+    def add(self, span: Span) -> None:
+        if span.copy is not None:
+            self.size += span.copy.size
+            self._copied[span] = None
+        self.review(span)
+
+    def remove(self, span: Span) -> None:
+        self.waiting.pop(span, None)
+        if span.copy is not None:
+            self.size -= span.copy.size
+            del self._copied[span]
+
+    def outdate(self, keys: Iterable[tuple[bytes, Span]], records: dict[bytes, Stored]) -> list[Span]:
+        """Note that ``keys``, each with its span, now have ``records``; return the affected spans."""
+        changed: dict[Span, None] = {}
+        for key, span in keys:
+            if span.copy is None:
+                continue
+            # A start replays some changes that the copy has. Once compacted, a deletion has no revision.
+            modified = records[key][MODIFIED]
+            if modified > span.copy.revision or (not modified and between(span.keys or (), key, key + b"\0")):
+                span.copy.outdated.add(key)
+                changed[span] = None
+        return list(changed)
+
+    def review(self, span: Span) -> None:
+        """Drop the copy of a span that has changed, or have the span wait for a new one, if that is due."""
+        if span.copy is not None and DROP_DIVISOR * len(span.copy.outdated) > len(span.keys or ()):
+            self._drop(span)
+        if is_due(span):
+            self.waiting[span] = None
+
+    def copy_next(
+        self, revision: int, reader: Reader, current: Callable[[bytes], Stored], bytes_max: float
+    ) -> int:
+        """Copy the span that has waited longest, at the present ``revision``; return the bytes read. It waits
+        again if all copies might exceed ``bytes_max``."""
+        span, _ = self.waiting.popitem(last=False)
+        keys = span.keys or []
+        size, size_max = 0, AVERAGE_BYTES_MAX * len(keys)
+        if not is_due(span) or self.size - (span.copy.size if span.copy else 0) + size_max > bytes_max:
+            self.review(span)
+            return 0
+        copied, payloads = read(reader, span), []
+        for key in keys:
+            payloads.append((copied.get(key) or current(key))[PAYLOAD])
+            size += len(key) + len(payloads[-1])
+            if size > size_max:
+                self._drop(span)
+                return size
+        raw = with_checksum(copy_key(span.start), msgpack.packb([revision, keys, payloads]))
+        self.remove(span)
+        span.copy = Copy(revision, len(raw), set())
+        self.add(span)
+        self._store(span, raw)
+        return size
+
+    def shrink(self, bytes_max: float) -> None:
+        """Drop a few of the oldest copies while all exceed ``bytes_max``. Their spans wait for new ones."""
+        for span in list(islice(self._copied, DROPPED_TOGETHER)):
+            if self.size > bytes_max:
+                self._drop(span)
+                self.review(span)
+
+    def _drop(self, span: Span) -> None:
+        if span.copy is not None:
+            self.size -= span.copy.size
+            del self._copied[span]
+            span.copy = None
+            self._store(span, None)
 
 
 class CopyReader:
@@ -102,7 +170,7 @@ class CopyReader:
         lookups = uncached * (count if span.start in self._last or span.end in self._last else len(wanted))
         last_copy, records = self._last.pop(span.end, (None, {}))
         if last_copy is copy and records:
-            _drop(records, copy.outdated)
+            _discard(records, copy.outdated)
         elif (lookups - 1) * LOOKUP_BYTES >= copy.size + KEY_BYTES * count:
             records = read(self._reader, span)
         else:
@@ -113,6 +181,6 @@ class CopyReader:
         return records
 
 
-def _drop(records: dict[bytes, Stored], keys: set[bytes]) -> None:
+def _discard(records: dict[bytes, Stored], keys: set[bytes]) -> None:
     for key in keys:
         records.pop(key, None)

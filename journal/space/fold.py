@@ -685,13 +685,13 @@ class Space:
         Return (writes to store like ``compact_step``'s, the bytes read)."""
         assert not self._is_broken, "a slot is being folded"
         live = self.versions.live
-        size = self.versions.copy_span(self.revision, bytes_max) if live.spans_to_copy else 0
+        size = self.versions.copy_span(self.revision, bytes_max) if live.copies.waiting else 0
         return live.writes(self.revision), size
 
     def drop_copies(self, bytes_max: float) -> list[Write]:
         """Delete some copies, if all exceed ``bytes_max``. Store the result like ``compact_step``'s."""
         assert not self._is_broken, "a slot is being folded"
-        self.versions.live.drop_copies(bytes_max)
+        self.versions.live.copies.shrink(bytes_max)
         return self.versions.live.writes(self.revision)
 
 

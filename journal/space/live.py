@@ -30,11 +30,12 @@ from itertools import islice
 from typing import Final
 
 from journal.errors import RecordDamaged
-from journal.space import copies, spans
+from journal.space import spans
+from journal.space.copies import Copies, copy_key
 from journal.space.range_set import between
 from journal.space.recent import RecentKeys
-from journal.space.record import CREATED, MODIFIED, PAYLOAD, Stored, Superseded
-from journal.space.spans import Copy, Header, Row, Span
+from journal.space.record import CREATED, PAYLOAD, Stored, Superseded
+from journal.space.spans import Header, Row, Span
 from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
 from journal.storage.records import SPANS, family_end
@@ -56,7 +57,6 @@ REINDEX_ROWS_PER_DELETION: Final = 4
 """A slot reindexes this many records for each key that it deletes, to keep up with any load."""
 WEIGHTS_MAX: Final = 65_536
 """The large deleted values that are remembered until their spans are reindexed."""
-DROPPED_TOGETHER: Final = 32
 SORTED_TOGETHER: Final = 16 * ROWS_TOGETHER
 """Changed keys that one step of a fold sorts into created, deleted and overwritten ones."""
 
@@ -91,9 +91,7 @@ class LiveKeys:
         """(``_changes``, revision) up to which the stored header says that all spans are stored."""
         self._due: dict[bytes, Span | bytes | None] = dict([spans.sentinel(spans.LAST_SENTINEL)])
         """What the next batch stores, by storage key: a span, a checksummed record, or None to delete."""
-        self.copied_bytes = 0
-        self._copied: dict[Span, None] = {}
-        self._to_copy: OrderedDict[Span, None] = OrderedDict()
+        self.copies = Copies(self._store_copy)
         self._replace(0, 0, [Span(b"", b"")])
 
     # -- reads ----------------------------------------------------------------------
@@ -194,7 +192,7 @@ class LiveKeys:
                 if len(record[PAYLOAD]) >= spans.DELETION_BYTES and spans.follows_deletion(changed[key]):
                     weights[key] = weights.get(key, 0) + len(record[PAYLOAD]) // spans.DELETION_BYTES
         all_keys = iter(changed)
-        for index in range(0, len(changed) if self._copied else 0, ROWS_TOGETHER):
+        for index in range(0, len(changed) if self.copies.size else 0, ROWS_TOGETHER):
             if index:
                 yield ROWS_TOGETHER
             self._outdate(list(islice(all_keys, ROWS_TOGETHER)), changed, before)
@@ -243,8 +241,13 @@ class LiveKeys:
     def _note_change(self, span: Span, before: int) -> None:
         if span not in self._unsaved:
             self._unsaved[span] = self._changes, before
-        if copies.is_due(span):
-            self._to_copy[span] = None
+        self.copies.review(span)
+
+    def _outdate(self, keys: list[bytes], records: dict[bytes, Stored], before: int) -> None:
+        """Note in the copies of their spans that ``keys`` changed after revision ``before``."""
+        owners = [self._spans[following - 1] for following in map(partial(bisect_right, self._starts), keys)]
+        for span in self.copies.outdate(zip(keys, owners, strict=True), records):
+            self._note_change(span, before)
 
     def _weigh(self, span: Span, key: bytes, weight: int) -> None:
         span.dead += weight
@@ -252,68 +255,6 @@ class LiveKeys:
             if len(self._weights) >= WEIGHTS_MAX:
                 self._weights.clear()
             self._weights[key] = self._weights.get(key, 0) + weight
-
-    # -- copies --------------------------------------------------------------------
-
-    def _outdate(self, keys: list[bytes], records: dict[bytes, Stored], before: int) -> None:
-        """Note in the copies of their spans that ``keys`` changed after revision ``before``."""
-        changed: dict[Span, None] = {}
-        for key, following in zip(keys, map(partial(bisect_right, self._starts), keys), strict=True):
-            span = self._spans[following - 1]
-            if span.copy is None:
-                continue
-            # A start replays some changes that the copy has. Once compacted, a deletion has no revision.
-            modified = records[key][MODIFIED]
-            if modified > span.copy.revision or (not modified and between(span.keys or (), key, key + b"\0")):
-                span.copy.outdated.add(key)
-                changed[span] = None
-        for span in changed:
-            self._note_change(span, before)
-            if copies.is_worthless(span):
-                self._set_copy(span, None, None)
-
-    @property
-    def spans_to_copy(self) -> int:
-        return len(self._to_copy)
-
-    def copy(
-        self, revision: int, reader: Reader, current: Callable[[bytes], Stored], bytes_max: float
-    ) -> int:
-        """Copy the span that has waited longest, at the present ``revision``; return the bytes read. It waits
-        again if all copies might exceed ``bytes_max``."""
-        span, _ = self._to_copy.popitem(last=False)
-        if not copies.is_due(span):
-            return 0
-        if self.copied_bytes - (span.copy.size if span.copy else 0) + copies.size_max(span) > bytes_max:
-            self._to_copy[span] = None
-            return 0
-        records = copies.read(reader, span)
-        raw, size = copies.pack(span, revision, lambda key: records.get(key) or current(key))
-        if raw is not None or span.copy is not None:
-            self._set_copy(span, None if raw is None else Copy(revision, len(raw), set()), raw)
-        return size
-
-    def drop_copies(self, bytes_max: float) -> None:
-        """Delete a few of the oldest copies while all exceed ``bytes_max``. Their spans wait for new ones."""
-        for span in list(islice(self._copied, DROPPED_TOGETHER)):
-            if self.copied_bytes > bytes_max:
-                self._set_copy(span, None, None)
-                self._to_copy[span] = None
-
-    def _set_copy(self, span: Span, copy: Copy | None, raw: bytes | None) -> None:
-        self._count_copy(span, -1)
-        span.copy = copy
-        self._count_copy(span, 1)
-        self._due[copies.copy_key(span.start)] = raw
-        self._due[spans.span_key(span.start)] = span
-
-    def _count_copy(self, span: Span, sign: int) -> None:
-        if span.copy is not None:
-            self.copied_bytes += sign * span.copy.size
-            if sign > 0:
-                self._copied[span] = None
-            else:
-                del self._copied[span]
 
     # -- reindexing ----------------------------------------------------------------
 
@@ -367,21 +308,19 @@ class LiveKeys:
                 self._count(span, -1)
                 self._to_reindex.pop(span, None)
                 self._unsaved.pop(span, None)
-                self._to_copy.pop(span, None)
+                self.copies.remove(span)
                 self._due[spans.span_key(span.start)] = None
                 if span.copy is not None:
-                    self._due[copies.copy_key(span.start)] = None
+                    self._due[copy_key(span.start)] = None
         for span in new:
             if span not in kept:
                 self._count(span, 1)
                 self._due[spans.span_key(span.start)] = span
                 if span.needs_reindex:
                     self._to_reindex[span] = None
-                if copies.is_due(span):
-                    self._to_copy[span] = None
+                self.copies.add(span)
 
     def _count(self, span: Span, sign: int) -> None:
-        self._count_copy(span, sign)
         if span.keys is not None:
             self._listed_spans += sign
             self._listed_bytes += sign * span.size
@@ -395,6 +334,10 @@ class LiveKeys:
         }
 
     # -- storage --------------------------------------------------------------------
+
+    def _store_copy(self, span: Span, raw: bytes | None) -> None:
+        self._due[copy_key(span.start)] = raw
+        self._due[spans.span_key(span.start)] = span
 
     def writes(self, revision: int) -> list[Write]:
         """Return the writes that are due, to be stored with or after the slot that ended at ``revision``."""

@@ -256,14 +256,14 @@ class Versions:
         self.live.catch_up({key: self._peek(key) for key in keys})
 
     def copy_span(self, revision: int, bytes_max: float) -> int:
-        """Run ``LiveKeys.copy``, without changing the cache."""
-        return self.live.copy(revision, self._reader, self._peek, bytes_max)
+        """Run ``Copies.copy_next``, without changing the cache."""
+        return self.live.copies.copy_next(revision, self._reader, self._peek, bytes_max)
 
     def copied(self, listed: list[bytes]) -> Iterator[tuple[list[bytes], dict[bytes, Stored]]]:
         """Yield the sorted, ``listed`` keys in parts, each with the records that a copy has of them. That is
         none if the copy is not worth reading. A slot that is being folded may have newer ones."""
         done = first = 0
-        while self.live.copied_bytes and first < len(listed) >= copies.KEYS_MIN:
+        while self.live.copies.size and first < len(listed) >= copies.KEYS_MIN:
             span = self.live.span_of(listed[first])
             last = bisect_left(listed, span.end, first) if span.end else len(listed)
             if span.copy and (records := self._copies.records(span, listed[first:last], self.young)):

@@ -205,9 +205,9 @@ class Maintenance:
         """Renew the copies of the index's spans, or drop some if disk space has shrunk."""
         index, free_bytes, began = self._space.versions.live, self._disk_space.free_bytes, self._clock.now()
         if now >= self._copy_round_at and not self._copies_left:
-            self._copy_round_at, self._copies_left = now + COPY_ROUND_S, index.spans_to_copy
-        bytes_max = inf if free_bytes is None else (free_bytes + index.copied_bytes) / COPIES_FREE_DIVISOR
-        if index.copied_bytes > bytes_max:
+            self._copy_round_at, self._copies_left = now + COPY_ROUND_S, len(index.copies.waiting)
+        bytes_max = inf if free_bytes is None else (free_bytes + index.copies.size) / COPIES_FREE_DIVISOR
+        if index.copies.size > bytes_max:
             self._writer.space(self._space.drop_copies(bytes_max), now)
         if self._disk_space.is_low or index.needs_reindex:
             return

@@ -43,7 +43,7 @@ def index_all(world: World) -> None:
 
 
 def copy_all(world: World, bytes_max: float = inf) -> None:
-    for _ in range(world.space.versions.live.spans_to_copy):
+    for _ in range(len(world.space.versions.live.copies.waiting)):
         world.pending.append((world.space.applied, world.space.copy_step(bytes_max)[0]))
 
 
@@ -233,8 +233,8 @@ def check_structure(index: LiveKeys, keys: set[bytes]) -> None:
     assert set(index._starts) <= {b"", *KEYS}, "no span starts at a sentinel"
     assert index._listed_bytes == sum(span.size for span in index._spans)
     assert set(index._to_reindex) == {span for span in index._spans if span.needs_reindex}
-    assert index.copied_bytes == sum(span.copy.size for span in index._spans if span.copy)
-    assert set(filter(copies.is_due, index._spans)) <= set(index._to_copy) <= set(index._spans)
+    assert index.copies.size == sum(span.copy.size for span in index._spans if span.copy)
+    assert set(filter(copies.is_due, index._spans)) <= set(index.copies.waiting) <= set(index._spans)
     for span in index._spans:
         inside = sorted(key for key in keys if span.start <= key and (not span.end or key < span.end))
         assert span.keys in (None, inside)
@@ -721,11 +721,11 @@ def test_page_that_is_full_reads_no_further_copy(monkeypatch: pytest.MonkeyPatch
 def test_queue_does_not_make_its_span_remember_ever_more_keys() -> None:
     world = with_copies()
     come_and_go(world, DEAD["after"][:100])
-    assert not world.space.versions.live.copied_bytes
+    assert not world.space.versions.live.copies.size
 
 
 def test_large_values_are_not_copied() -> None:
-    assert not with_copies(value=bytes(copies.AVERAGE_BYTES_MAX)).space.versions.live.copied_bytes
+    assert not with_copies(value=bytes(copies.AVERAGE_BYTES_MAX)).space.versions.live.copies.size
 
 
 def test_copies_give_way_on_a_disk_that_fills_and_come_back() -> None:
