@@ -131,7 +131,7 @@ def test_node_with_a_damaged_or_replaced_directory_rejoins_as_a_learner_and_keep
     assert (folder / "lost" / "CURRENT").exists()
     assert "is damaged" in log(c, lost)
     endpoint = c.cluster.endpoint(lost)
-    assert command("get", "key", "--consistency", "local", "--endpoints", endpoint).out == "value"
+    until(lambda: command("get", "key", "--consistency", "local", "--endpoints", endpoint).out == "value")
     assert command("member", "promote", "4", *here).code == 0
 
     c.kill(lost)

@@ -130,6 +130,8 @@ def test_a_killed_node_is_shown_and_brought_back(synod: Synod, folder: Path) -> 
     assert roles.pop(leader) == "down"
     assert sorted(roles.values()) == ["follower", "leader"]
 
+    for node in roles:  # so that the follower learns of the write while there is a leader to tell it
+        assert synod("get", "key", "--endpoints", cluster.endpoint(node)).code == 0
     second = cluster.leader()
     assert second is not None
     cluster.kill_node(second)
