@@ -68,6 +68,8 @@ CACHED_PER_SLOT_MAX: Final = 16_384
 """Limit on the new records that an incrementally folded slot copies to the cache, as that cannot pause."""
 ITERATED_DELETIONS_MAX: Final = 4
 """Listed keys that are neither cached nor copied are iterated, up to this many deletions per key."""
+HISTORY_GET_BYTES: Final = 4_096
+"""A lookup in the history decodes a block of LevelDB."""
 TOMBSTONES_CACHED_MAX: Final = 16_384
 """The newest tombstones, which stay in the cache. Most deleted keys are never read again."""
 
@@ -151,7 +153,7 @@ class Versions:
         self.unstored = DeferredWrites(late_bytes)
         self.live = LiveKeys(partial(self._rows, extra=()), self._keep, recent or RecentKeys())
         self._tombstones: deque[tuple[bytes, int]] = deque()  # each key with the revision that deleted it
-        self._flushed_revision = 0
+        self._flushed_revision = self._history_gets = 0
         self._cursor = HISTORY  # compaction has removed all history before it
 
     def restore(self, state: State) -> None:
@@ -324,7 +326,7 @@ class Versions:
     @property
     def history_bytes_decoded(self) -> int:
         """A running total, by which a reader of old versions bounds its work."""
-        return self._older.bytes_decoded
+        return self._older.bytes_decoded + self._history_gets * HISTORY_GET_BYTES
 
     def changes_after(self, key: bytes, revision: int) -> tuple[int, int]:
         """Return how often ``key`` changed after ``revision``, and when first. Reads no log entry."""
@@ -362,6 +364,7 @@ class Versions:
                     return slot.ended(key, end), True
         stored_key = HISTORY + NUMBER.pack(end) + key
         raw = self._reader.get(stored_key)
+        self._history_gets += 1
         if raw is not None:
             return decode(stored_key, raw), True
         head = self._older.head(key, end)

@@ -379,6 +379,15 @@ def test_scan_of_the_recent_past_pays_only_for_the_deletions_since() -> None:
     assert scan_work(world, then) <= WORK_MAX + 2 * 40
 
 
+def test_page_of_the_past_ends_after_a_bounded_number_of_lookups() -> None:
+    world = with_live_keys()
+    then = world.space.revision
+    come_and_go(world, DEAD["before"])
+    world.space.page(*RANGE, then, 2_000, 1 << 20)
+    assert world.space.versions._history_gets <= 1_100
+    assert scanned(world.space, *RANGE, then) == LIVE
+
+
 @pytest.mark.usefixtures("small_spans")
 def test_range_condition_examines_at_most_twice_the_keys_changed_since_its_revision() -> None:
     world = with_live_keys()
