@@ -72,7 +72,7 @@ def test_invariants_hold_while_the_leader_rewrites_offers(monkeypatch: pytest.Mo
     note_slot = rewrites.RangeCheck.folded
     monkeypatch.setattr(rewrites.RangeCheck, "folded", folded)
     monkeypatch.setattr(admission, "rewritten", rewritten)
-    settings = ["weights=1,0,0,0,4,0,0,1,0,0,0", "recent_bytes=0", "nodes=3", "crash_s=1", "storm_s=3"]
+    settings = ["weights=4,0,0,0,1,0,0,0,0,0,0", "recent_bytes=0", "nodes=3", "crash_s=1", "storm_s=3"]
     settings += ["pause_s=0.02", "clients=4", "workers=3"]
     for seed in range(1, 200, 7):  # for these, one tombstone is enough (``run._format``)
         result = simulate(draw(seed).with_settings(settings))
