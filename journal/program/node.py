@@ -52,7 +52,7 @@ from journal.program.issued import record_issued
 from journal.program.node_tls import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, keeper_of, life_of
 from journal.program.options import NodeOptions as NodeOptions
 from journal.program.options import membership_of
-from journal.program.process import free_cycles
+from journal.program.process import free_cycles, reuse_large_buffers
 from journal.program.rejoin import (
     OtherNodes,
     finish,
@@ -358,6 +358,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             tasks.append(partial(record_issued, node, access, origin, log))
             tasks.append(partial(sweep_retired, node, access, log))
         calm_the_collector()
+        reuse_large_buffers()
         tasks.append(free_cycles)
         sys.setswitchinterval(THREAD_SWITCH_S)
         must_reopen, stop_requested = trio.Event(), trio.Event()

@@ -1,4 +1,4 @@
-"""Helpers for long-running processes: signals, garbage collection and exception groups."""
+"""Helpers for long-running processes: signals, memory and exception groups."""
 
 from __future__ import annotations
 
@@ -13,6 +13,16 @@ from structlog.typing import FilteringBoundLogger
 T = TypeVar("T")
 
 CYCLES_INTERVAL_S = 60.0
+_BUFFER_BYTES_MAX = 16 * 1024 * 1024
+
+
+def reuse_large_buffers() -> None:
+    """Have glibc keep freed buffers for the next ones, instead of paying a page fault for each 4 KiB again.
+
+    It serves sizes up to the largest mapped block freed so far from its heap, and keeps twice that much
+    unused (``M_MMAP_THRESHOLD`` in mallopt(3)). Until then, passing large values on costs thrice the CPU.
+    """
+    bytes(_BUFFER_BYTES_MAX)
 
 
 def leaves(group: BaseExceptionGroup[Any]) -> list[BaseException]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import platform
 import signal
 import socket
 import subprocess
@@ -230,6 +231,20 @@ def test_members_option_does_not_change_the_initial_membership(tmp_path: Path) -
             code, log = end_of(process)
         assert code == EXIT_STOPPED
         assert log.count("node.members_ignored") == warnings
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have other rules")
+def test_large_buffers_are_reused_without_page_faults() -> None:
+    program = """
+from resource import RUSAGE_SELF, getrusage
+from journal.program.process import reuse_large_buffers
+reuse_large_buffers()
+before = getrusage(RUSAGE_SELF).ru_minflt
+for _ in range(50):
+    [b"x" * 400_000 for _ in range(10)]
+assert getrusage(RUSAGE_SELF).ru_minflt - before < 5_000  # five rounds
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_frozen_collector_does_not_leak_a_node_that_restarted_in_process() -> None:
