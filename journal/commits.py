@@ -43,9 +43,9 @@ class Change(NamedTuple):
     lease: int
 
 
-class Recreation(Change):
+class _Recreation(Change):
     """A put of a key that the same offer deleted before, so its versions start again. It equals the plain
-    ``Change``, and is sent as one."""
+    ``Change``, and is sent as one. Only etcd's watches tell the two apart, by their type."""
 
     __slots__ = ()
 
@@ -145,7 +145,7 @@ def _changes(
             changes[mutation[1]] = Change(mutation[1], value, lease)
     for key in deleted:
         if changes[key].value is not None:
-            changes[key] = Recreation(*changes[key])
+            changes[key] = _Recreation(*changes[key])
     return tuple(changes.values())
 
 

@@ -142,12 +142,15 @@ def _is_dense(sample: list[FoldedSlot], ranges: Ranges) -> bool:
 
 def _pass_on(slots: Iterator[FoldedSlot], step: Step) -> None:
     """Add all commits of ``slots`` to ``step``, until it is over."""
+    passed: list[Commit] = []
     for folded in slots:
-        step.commits += folded.decoded()[step.last + 1 - folded.first : step.until + 1 - folded.first]
-        step.last = min(folded.last, step.until)
+        passed += folded.decoded()
         step.bytes_left -= folded.size
-        if step.is_over:
+        if folded.last >= step.until or step.bytes_left <= 0:
             break
+    first = passed[0].revision
+    step.commits += passed[step.last + 1 - first : step.until + 1 - first]
+    step.last = step.commits[-1].revision
 
 
 class LogIndex:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from journal.commits import Commit, Recreation
+from journal.commits import Change, Commit
 from journal.rpc.etcd.keys import PREFIX
 from journal.space.record import HEAD_BYTES
 
@@ -98,7 +98,7 @@ def events_of(commit: Commit, wanted: Any, heads: dict[tuple[bytes, int], bytes]
         if value is None:
             if version:  # otherwise a single offer put the key and deleted it
                 events.append(delete_event(key, revision, b""))
-        elif version and type(change) is not Recreation:
+        elif version and type(change) is Change:  # not a ``_Recreation``
             events.append(put_event(key, create, revision, version + 1, change[2], value, b""))
         else:
             events.append(put_event(key, revision, revision, 1, change[2], value, b""))
