@@ -145,14 +145,18 @@ class OlderVersions:
                 if bytes_max < 0:
                     return None
                 records.append(record)
-        heads: Heads = {}
+        joined = Page(0, 0, [], [], [])  # most pages of a quiet journal have one version
         for key, raw in records:
             if key.startswith(ENDED):
                 page = unpack_page(key, raw)
-                heads.update(zip(zip(page.keys, page.ends, strict=True), page.heads, strict=True))
+                joined.keys += page.keys
+                joined.ends += page.ends
+                joined.heads += page.heads
             else:
-                heads[key[9:], NUMBER.unpack_from(key, 1)[0]] = head_of(decode(key, raw))
-        return heads
+                joined.keys.append(key[9:])
+                joined.ends.append(NUMBER.unpack_from(key, 1)[0])
+                joined.heads.append(head_of(decode(key, raw)))
+        return joined.by_end()
 
     def value(self, key: bytes, revision: int) -> bytes:
         """Return the value that ``revision`` gave to ``key``. Raises ``RecordDamaged``."""
