@@ -1,4 +1,4 @@
-"""Compile the hot loops where there are Cython and a C compiler; else they run as they are read.
+"""Compile the hot loops where there are Cython and a C compiler; otherwise they are interpreted.
 
 Also install the manual, and type stubs for the released import paths. All else is in ``pyproject.toml``.
 """

@@ -19,10 +19,10 @@ _BUFFER_BYTES_MAX = 16 * 1024 * 1024
 def reuse_large_buffers() -> None:
     """Have glibc keep freed buffers for the next ones, instead of paying a page fault for each 4 KiB again.
 
-    It serves sizes up to the largest mapped block freed so far from its heap, and keeps twice that much
-    unused (``M_MMAP_THRESHOLD`` in mallopt(3)). Until then, passing large values on costs thrice the CPU.
+    Its heap serves sizes up to that of the largest block freed so far, and keeps twice that much unused
+    (``M_MMAP_THRESHOLD`` in mallopt(3)). Without this, sending large values costs three times the CPU.
     """
-    bytes(_BUFFER_BYTES_MAX)
+    bytes(_BUFFER_BYTES_MAX)  # allocated and freed at once
 
 
 def leaves(group: BaseExceptionGroup[Any]) -> list[BaseException]:

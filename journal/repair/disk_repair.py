@@ -152,7 +152,7 @@ class DiskRepair:
             return [(key, None)]
         if family == SPANS:
             self._log_damage(error, "the index of live keys is rebuilt")
-            space.versions.live.discard([key])
+            space.versions.live.repair(key)
             return []
         if self.failure is None:
             self.found += 1

@@ -5,7 +5,8 @@ up costs ten times as much as an iterator's step through a young key space. So i
 of a span are also stored side by side.
 
 A copy is never updated. Its span notes which keys have changed since, and those are looked up. That note is
-stored and recovered with the rest of the span. Once it is long, the span is copied again.
+stored and recovered with the rest of the span. Once it is long, the span is copied again. So it is after a
+compaction of the first of these changes, because the old value may be a secret that has to leave the disk.
 """
 
 from __future__ import annotations
@@ -44,12 +45,6 @@ def copy_key(start: bytes) -> bytes:
     return SPANS + b"=" + start
 
 
-def is_due(span: Span) -> bool:
-    """Return whether ``span`` should be copied."""
-    keys = len(span.keys or ())
-    return keys >= KEYS_MIN and (span.copy is None or RENEW_DIVISOR * len(span.copy.outdated) > keys)
-
-
 def read(reader: Reader, span: Span) -> dict[bytes, Stored]:
     """Return the records in the copy of ``span`` that are still current.
 
@@ -77,7 +72,24 @@ class Copies:
         """The bytes of all copies."""
         self.waiting: OrderedDict[Span, None] = OrderedDict()
         self._copied: OrderedDict[Span, None] = OrderedDict()
+        self._too_large: set[Span] = set()
+        """These are tried again when they are split or joined."""
+        self._compacted = 0
         self._store = store
+
+    def is_due(self, span: Span) -> bool:
+        """Return whether ``span`` should be copied."""
+        keys = len(span.keys or ())
+        if span.copy is None:
+            return keys >= KEYS_MIN and span not in self._too_large
+        return RENEW_DIVISOR * len(span.copy.outdated) > keys or self._has_compacted_values(span)
+
+    def _has_compacted_values(self, span: Span) -> bool:
+        return span.copy is not None and bool(span.copy.outdated) and span.copy.intact_at < self._compacted
+
+    def compacted(self, revision: int) -> None:
+        self._compacted = revision
+        self.waiting.update(dict.fromkeys(filter(self._has_compacted_values, self._copied)))
 
     def add(self, span: Span) -> None:
         if span.copy is not None:
@@ -87,12 +99,15 @@ class Copies:
 
     def remove(self, span: Span) -> None:
         self.waiting.pop(span, None)
+        self._too_large.discard(span)
         if span.copy is not None:
             self.size -= span.copy.size
             del self._copied[span]
 
-    def outdate(self, keys: Iterable[tuple[bytes, Span]], records: dict[bytes, Stored]) -> list[Span]:
-        """Note that ``keys``, each with its span, now have ``records``; return the affected spans."""
+    def outdate(
+        self, keys: Iterable[tuple[bytes, Span]], records: dict[bytes, Stored], after: int
+    ) -> list[Span]:
+        """Note that ``keys``, each with its span, got ``records`` after a revision; return those spans."""
         changed: dict[Span, None] = {}
         for key, span in keys:
             if span.copy is None:
@@ -100,6 +115,8 @@ class Copies:
             # A start replays some changes that the copy has. Once compacted, a deletion has no revision.
             modified = records[key][MODIFIED]
             if modified > span.copy.revision or (not modified and between(span.keys or (), key, key + b"\0")):
+                if not span.copy.outdated:
+                    span.copy.intact_at = max(after, span.copy.revision)
                 span.copy.outdated.add(key)
                 changed[span] = None
         return list(changed)
@@ -107,8 +124,8 @@ class Copies:
     def review(self, span: Span) -> None:
         """Drop the copy of a span that has changed, or have the span wait for a new one, if that is due."""
         if span.copy is not None and DROP_DIVISOR * len(span.copy.outdated) > len(span.keys or ()):
-            self._drop(span)
-        if is_due(span):
+            self.drop(span)
+        if self.is_due(span):
             self.waiting[span] = None
 
     def copy_next(
@@ -119,7 +136,11 @@ class Copies:
         span, _ = self.waiting.popitem(last=False)
         keys = span.keys or []
         size, size_max = 0, AVERAGE_BYTES_MAX * len(keys)
-        if not is_due(span) or self.size - (span.copy.size if span.copy else 0) + size_max > bytes_max:
+        if not self.is_due(span):
+            return 0
+        if self.size - (span.copy.size if span.copy else 0) + size_max > bytes_max:
+            if self._has_compacted_values(span):
+                self.drop(span)
             self.review(span)
             return 0
         copied, payloads = read(reader, span), []
@@ -127,11 +148,12 @@ class Copies:
             payloads.append((copied.get(key) or current(key))[PAYLOAD])
             size += len(key) + len(payloads[-1])
             if size > size_max:
-                self._drop(span)
+                self._too_large.add(span)
+                self.drop(span)
                 return size
         raw = with_checksum(copy_key(span.start), msgpack.packb([revision, keys, payloads]))
         self.remove(span)
-        span.copy = Copy(revision, len(raw), set())
+        span.copy = Copy(revision, len(raw), set(), revision)
         self.add(span)
         self._store(span, raw)
         return size
@@ -140,10 +162,10 @@ class Copies:
         """Drop a few of the oldest copies while all exceed ``bytes_max``. Their spans wait for new ones."""
         for span in list(islice(self._copied, DROPPED_TOGETHER)):
             if self.size > bytes_max:
-                self._drop(span)
+                self.drop(span)
                 self.review(span)
 
-    def _drop(self, span: Span) -> None:
+    def drop(self, span: Span) -> None:
         if span.copy is not None:
             self.size -= span.copy.size
             del self._copied[span]

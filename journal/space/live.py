@@ -246,7 +246,7 @@ class LiveKeys:
     def _outdate(self, keys: list[bytes], records: dict[bytes, Stored], before: int) -> None:
         """Note in the copies of their spans that ``keys`` changed after revision ``before``."""
         owners = [self._spans[following - 1] for following in map(partial(bisect_right, self._starts), keys)]
-        for span in self.copies.outdate(zip(keys, owners, strict=True), records):
+        for span in self.copies.outdate(zip(keys, owners, strict=True), records, before):
             self._note_change(span, before)
 
     def _weigh(self, span: Span, key: bytes, weight: int) -> None:
@@ -384,6 +384,16 @@ class LiveKeys:
         self._outdate(keys, records, self._checkpoint[1])
         self._update(keys, records, {}, self._checkpoint[1])
         self._changes += len(records)
+
+    def repair(self, damaged_key: bytes) -> None:
+        """Replace a damaged record: a copy by itself, anything else with the whole index."""
+        if not damaged_key.startswith(copy_key(b"")):
+            self.discard([damaged_key])
+            return
+        span = self.span_of(damaged_key[2:])
+        self.copies.drop(span)
+        self.copies.review(span)
+        self._due[damaged_key] = None
 
     def discard(self, stored_keys: list[bytes]) -> None:
         """Reindex all keys. Also delete the spans' records ``stored_keys``, with their sentinels."""

@@ -59,6 +59,8 @@ class Copy:
     size: int
     outdated: set[bytes]
     """The keys of the span that were created, overwritten or deleted after ``revision``."""
+    intact_at: int
+    """If there are any: a revision at which there were none yet."""
 
 
 @dataclass(slots=True, eq=False)
@@ -269,7 +271,7 @@ def span_key(start: bytes) -> bytes:
 
 
 def pack_span(span: Span) -> bytes:
-    copy = span.copy and (span.copy.revision, span.copy.size, sorted(span.copy.outdated))
+    copy = span.copy and (span.copy.revision, span.copy.size, sorted(span.copy.outdated), span.copy.intact_at)
     fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.dead_ranges, copy
     return with_checksum(span_key(span.start), msgpack.packb(fields))
 
@@ -280,8 +282,8 @@ def unpack_span(key: bytes, raw: bytes) -> Span:
         end, live, dead, keys, deleted_at, dead_ranges, copy = msgpack.unpackb(verify_checksum(key, raw))
         dead_ranges = [(first, last, revision, newest) for first, last, revision, newest in dead_ranges]
         if copy is not None:
-            revision, size, outdated = copy
-            copy = Copy(revision, size, set(outdated))
+            revision, size, outdated, intact_at = copy
+            copy = Copy(revision, size, set(outdated), intact_at)
         return Span(key[2:], end, live, dead, keys, deleted_at, dead_ranges, copy)
     except (ValueError, TypeError) as error:
         raise RecordDamaged(key, f"it does not decode: {error}") from error

@@ -194,8 +194,13 @@ class DiskSpace:
         return any(peer.rests for peer in self._core.peers_progress.values())
 
     @property
+    def spare_bytes(self) -> float:
+        """The free space beyond that at which the disk is low."""
+        return inf if self.free_bytes is None else self.free_bytes - low_bytes(self._reserve)
+
+    @property
     def is_low(self) -> bool:
-        return self.free_bytes is not None and self.free_bytes < low_bytes(self._reserve)
+        return self.spare_bytes < 0
 
     # -- reporting to the leader, and the leader's decisions ----------------------------
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
-from math import inf
 
 import trio
 
@@ -45,7 +44,7 @@ COPY_ROUND_S = 2.0
 """A span of that index is copied (``space.copies``) at most once in this time, however often it changes."""
 COPY_BYTES_PER_S = 4 * 1024 * 1024
 COPIES_FREE_DIVISOR = 16
-"""The copies take at most 1/N of the disk space that would be free without them."""
+"""The copies take at most 1/N of the spare disk space that there would be without them."""
 
 
 class Maintenance:
@@ -203,13 +202,13 @@ class Maintenance:
 
     def _copy_spans(self, now: float) -> None:
         """Renew the copies of the index's spans, or drop some if disk space has shrunk."""
-        index, free_bytes, began = self._space.versions.live, self._disk_space.free_bytes, self._clock.now()
+        index, began = self._space.versions.live, self._clock.now()
         if now >= self._copy_round_at and not self._copies_left:
             self._copy_round_at, self._copies_left = now + COPY_ROUND_S, len(index.copies.waiting)
-        bytes_max = inf if free_bytes is None else (free_bytes + index.copies.size) / COPIES_FREE_DIVISOR
+        bytes_max = max(0, self._disk_space.spare_bytes + index.copies.size) / COPIES_FREE_DIVISOR
         if index.copies.size > bytes_max:
             self._writer.space(self._space.drop_copies(bytes_max), now)
-        if self._disk_space.is_low or index.needs_reindex:
+        if index.needs_reindex:
             return
         self._copy_at = max(self._copy_at, now - self._config.tick_interval_s)
         while self._copies_left and self._copy_at <= now and self._clock.now() - began <= COMPACT_TURN_S:

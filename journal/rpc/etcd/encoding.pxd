@@ -21,7 +21,9 @@ cdef inline bytes field(char tag, number value):
 
 
 cdef inline (number, number) origin_of(bytes head):
-    """As ``journal.rpc.etcd.wire.origin_of``. Indexing checks the length."""
+    """As ``journal.rpc.etcd.wire.origin_of``."""
+    if len(head) < 40:
+        raise ValueError("it is too short to hold a version")
     cdef number create = 0, version = 0
     cdef Py_ssize_t index
     for index in range(8):

@@ -81,7 +81,7 @@ def measure(commits: Sequence[Commit], start: bytes, end: bytes) -> tuple[int, i
 
 
 def events_of(commit: Commit, wanted: Any, heads: dict[tuple[bytes, int], bytes]) -> list[bytes] | None:
-    """Return the events of ``commit`` for the ``WatchSpec`` ``wanted``; None if one needs a previous value.
+    """Return the events of ``commit`` for the ``WatchSpec`` ``wanted``; None if one needs a lookup.
 
     ``heads`` has all versions that the commit superseded (``Versions.superseded_between``).
     """
@@ -96,8 +96,9 @@ def events_of(commit: Commit, wanted: Any, heads: dict[tuple[bytes, int], bytes]
         if version and prev_kv:
             return None
         if value is None:
-            if version:  # otherwise a single offer put the key and deleted it
-                events.append(delete_event(key, revision, b""))
+            if not version:  # a single offer put the key and deleted it, or the record is lost
+                return None
+            events.append(delete_event(key, revision, b""))
         elif version and type(change) is Change:  # not a ``_Recreation``
             events.append(put_event(key, create, revision, version + 1, change[2], value, b""))
         else:

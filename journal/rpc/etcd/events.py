@@ -125,7 +125,7 @@ class _Latest:
 def _in_bulk(
     wanted: WatchSpec, commits: list[Commit], heads: Heads
 ) -> Generator[tuple[Revision, bytes | None], None, int]:
-    """Yield the events of the commits up to the first that needs a previous value; return its index."""
+    """Yield the events of the commits up to the first that needs a lookup; return its index."""
     count = 0
     for index, commit in enumerate(commits):
         events = encoding.events_of(commit, wanted, heads)

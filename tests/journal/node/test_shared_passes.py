@@ -342,7 +342,9 @@ def test_lone_watch_that_receives_everything_looks_up_no_key_and_fills_no_cache(
     monkeypatch.setattr(events, "encoding", encoder)
     rng, journal = random.Random(1), Journal()
     for slot in range(100):
-        journal.offer(*[random_offer(rng) for _ in range(rng.choice([1, 6]))])
+        offers = [random_offer(rng).mutations for _ in range(rng.choice([1, 6]))]
+        # Deletions come first: a key that one offer puts and then deletes needs a lookup.
+        journal.offer(*[Offer(tuple(sorted(each, key=lambda op: isinstance(op, Put)))) for each in offers])
         if slot == 50:
             journal.restart()
     journal.restart()
@@ -383,6 +385,15 @@ def test_watch_does_without_the_superseded_versions_of_other_keys_if_large_or_da
         journal.world.storage.write_now([(number_key(HISTORY, 2) + b"other", b"garbage")], sync=True)
     receive(journal, 1)
     assert journal.lookups == 40
+
+
+def test_watch_does_not_skip_a_deletion_whose_history_record_is_lost() -> None:
+    journal = restarted(1, lambda _slot: [b"etcd/%d" % key for key in range(40)])
+    journal.offer(Offer((DeleteRange(b"etcd/", b"etcd0"),)))
+    journal.restart()
+    journal.world.storage.write_now([(number_key(HISTORY, 41) + b"etcd/7", None)], sync=True)
+    with pytest.raises(RecordDamaged):
+        receive(journal, 40)
 
 
 def test_watch_does_not_take_keys_for_new_whose_history_was_compacted_since_their_commits_were_read() -> None:

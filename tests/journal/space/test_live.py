@@ -154,14 +154,15 @@ class Story:
         storage = self.world.storage
         if keys := [key for key, _raw in storage.iterate(SPANS, family_end(SPANS))]:
             key, raw = self.rng.choice(keys), self.rng.choice((None, b"damaged"))
+            is_copy = key.startswith(copies.copy_key(b""))
             # Only a span's record leads to its sentinel, which would otherwise stay, as a harmless tombstone.
             storage.write_now(
-                [(key, raw), *([] if raw else [(spans.sentinel_key(key[2:]), None)])], sync=True
+                [(key, raw), *([] if raw or is_copy else [(spans.sentinel_key(key[2:]), None)])], sync=True
             )
             self.world.crash()
-            if key.startswith(copies.copy_key(b"")):  # a start does not read it, but the scrub does
+            if is_copy:  # a start does not read it, but the scrub does
                 self.check_reads()
-                self.world.space.versions.live.discard([key])
+                self.world.space.versions.live.repair(key)
             index_all(self.world)
 
     def snapshot(self) -> None:
@@ -234,7 +235,7 @@ def check_structure(index: LiveKeys, keys: set[bytes]) -> None:
     assert index._listed_bytes == sum(span.size for span in index._spans)
     assert set(index._to_reindex) == {span for span in index._spans if span.needs_reindex}
     assert index.copies.size == sum(span.copy.size for span in index._spans if span.copy)
-    assert set(filter(copies.is_due, index._spans)) <= set(index.copies.waiting) <= set(index._spans)
+    assert set(filter(index.copies.is_due, index._spans)) <= set(index.copies.waiting) <= set(index._spans)
     for span in index._spans:
         inside = sorted(key for key in keys if span.start <= key and (not span.end or key < span.end))
         assert span.keys in (None, inside)
@@ -733,8 +734,27 @@ def test_queue_does_not_make_its_span_remember_ever_more_keys() -> None:
     assert not world.space.versions.live.copies.size
 
 
-def test_large_values_are_not_copied() -> None:
-    assert not with_copies(value=bytes(copies.AVERAGE_BYTES_MAX)).space.versions.live.copies.size
+def test_large_values_are_not_copied_nor_read_again_after_each_change() -> None:
+    world = with_copies(value=bytes(copies.AVERAGE_BYTES_MAX))
+    copy_all(world)
+    commit(world, [Put(b"p/new", b"")])
+    assert not world.space.versions.live.copies.size and not world.space.versions.live.copies.waiting
+
+
+@pytest.mark.parametrize("bytes_max", [inf, 10_000])
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_compaction_removes_a_deleted_value_from_its_copy(is_restarted: bool, bytes_max: float) -> None:
+    world = with_copies()
+    then, copied = world.space.revision, world.storage.get(copies.copy_key(b""))
+    commit(world, [Delete(LIVE[1])])
+    for revision in (then, world.space.revision):
+        world.compact(revision)
+        if is_restarted:
+            restart(world)
+        copy_all(world, bytes_max)
+        world.flush()
+        raw = world.storage.get(copies.copy_key(b"")) or b""
+        assert (raw == copied) == (LIVE[1] in raw) == (revision == then)
 
 
 def test_copies_give_way_on_a_disk_that_fills_and_come_back() -> None:
@@ -759,6 +779,11 @@ def test_damaged_copy_is_not_used(payload: bytes | list[object] | None) -> None:
         [(key, b"damaged" if payload is None else with_checksum(key, payload))], sync=True
     )
     assert scanned(world.space, *RANGE) == LIVE
+    world.space.versions.live.repair(key)
+    assert not world.space.is_indexing
+    copy_all(world)
+    world.flush()
+    assert world.storage.get(key) and not scrubbed(world.storage)
 
 
 # -- the migration, and a wrong index -------------------------------------------------------
@@ -814,7 +839,7 @@ def test_scrub_finds_a_span_that_would_hide_a_key(fault: str) -> None:
     if "live" in fault:
         span.keys = span.keys and span.keys[1:]
     elif "change" in fault:
-        span.copy = spans.Copy(0, 0, set())
+        span.copy = spans.Copy(0, 0, set(), 0)
     else:
         span.deleted_at = 0
     world.storage.write_now([(spans.span_key(span.start), spans.pack_span(span))], sync=True)
