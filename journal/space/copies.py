@@ -1,8 +1,8 @@
-"""Copies of the records of listed spans, with which uncached keys are read in one lookup a span. PURE.
+"""Copies of the records of listed spans, from which many uncached keys are read at once. PURE.
 
 The live keys of a listed span (``live``) lie among tombstones, often in a block of LevelDB each. Looking one
 up costs ten times as much as an iterator's step through a young key space. So in the background, the records
-of a span are also stored side by side.
+of a span are also stored side by side, in *pieces* that are small enough to read for a short page.
 
 A copy is never updated. Its span notes which keys have changed since, and those are looked up. That note is
 stored and recovered with the rest of the span. Once it is long, the span is copied again. So it is after a
@@ -11,8 +11,9 @@ compaction of the first of these changes, because the old value may be a secret 
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
@@ -30,44 +31,65 @@ KEYS_MIN: Final = 8
 """A span with fewer keys is not copied."""
 AVERAGE_BYTES_MAX: Final = 5_120
 """Nor is one whose records are larger than this on average. A lookup then adds little to reading one."""
-LOOKUP_BYTES, KEY_BYTES = 6_144, 256
-"""A lookup costs as much as this many bytes of a copy, in which each key counts as ``KEY_BYTES``."""
+PIECE_KEYS, PIECE_BYTES = 64, 24 * 1024
+LOOKUP_BYTES, KEY_BYTES = 8_192, 256
+"""A lookup costs as much as this many bytes of a copy, in which each key counts as ``KEY_BYTES``. A copy is
+renewed once the lookups of its outdated keys cost more than reading it. So a change rewrites this much."""
+DROP_DIVISOR: Final = 2
+"""A copy is dropped if more than 1/N of its keys have changed."""
 SAMPLE_STEP: Final = 8
-"""One key in this many is tested, to estimate how many are cached."""
-KEPT_MAX: Final = 8
-"""The copies that stay in memory after they were read."""
+"""One key in this many is tested, to tell whether all are cached."""
 DROPPED_TOGETHER: Final = 32
-RENEW_DIVISOR, DROP_DIVISOR = 16, 2
-"""A span is copied again once 1/N of its keys have changed. If more do meanwhile, its copy is dropped."""
 
 
-def copy_key(start: bytes) -> bytes:
-    return SPANS + b"=" + start
+def piece_key(first: bytes) -> bytes:
+    return SPANS + b"=" + first
 
 
-def read(reader: Reader, span: Span) -> dict[bytes, Stored]:
-    """Return the records in the copy of ``span`` that are still current.
+def is_wanted(keys: list[bytes], cache: dict[bytes, Stored]) -> bool:
+    """Return whether ``keys`` are better read from a copy than from ``cache``."""
+    return not all(map(cache.__contains__, keys[::SAMPLE_STEP]))
 
-    There are none while the copy waits to be stored, or if it is damaged, which is left to the scrub.
-    """
-    key = copy_key(span.start)
-    raw = None if span.copy is None else reader.get(key)
-    if span.copy is None or raw is None:
-        return {}
+
+def read(reader: Reader, copy: Copy, keys: list[bytes]) -> Iterator[tuple[list[bytes], dict[bytes, Stored]]]:
+    """Yield the sorted ``keys`` of a span in parts, each with the records of its piece that are current."""
+    first = 0
+    while first < len(keys):
+        index = max(1, bisect_right(copy.firsts, keys[first]))
+        last = bisect_left(keys, copy.firsts[index], first) if index < len(copy.firsts) else len(keys)
+        yield keys[first:last], _read_piece(reader, copy, piece_key(copy.firsts[index - 1]))
+        first = last
+
+
+def _read_piece(reader: Reader, copy: Copy, stored_key: bytes) -> dict[bytes, Stored]:
+    """Return nothing while the piece waits to be stored, or if it is damaged, which is left to the scrub."""
     try:
-        revision, keys, payloads = msgpack.unpackb(verify_checksum(key, raw))
-        records = plain.parse_all(keys, payloads) if revision == span.copy.revision else {}
+        revision, keys, payloads = msgpack.unpackb(verify_checksum(stored_key, reader.get(stored_key) or b""))
+        records = plain.parse_all(keys, payloads) if revision == copy.revision else {}
     except (RecordDamaged, ValueError, TypeError):
         return {}
-    _discard(records, span.copy.outdated)
+    for key in copy.outdated.intersection(records) if copy.outdated else ():
+        del records[key]
     return records
+
+
+def _pieces(revision: int, keys: list[bytes], payloads: list[bytes]) -> dict[bytes, bytes]:
+    """Return the stored records of a copy, by their first keys."""
+    pieces, first, size = {}, 0, 0
+    for last, (key, payload) in enumerate(zip(keys, payloads, strict=True), 1):
+        size += len(key) + len(payload)
+        if size >= PIECE_BYTES or last - first == PIECE_KEYS or last == len(keys):
+            packed = msgpack.packb([revision, keys[first:last], payloads[first:last]])
+            pieces[keys[first]] = with_checksum(piece_key(keys[first]), packed)
+            first, size = last, 0
+    return pieces
 
 
 class Copies:
     """Decides which spans are copied, and when."""
 
-    def __init__(self, store: Callable[[Span, bytes | None], None]) -> None:
-        """``store`` writes a span together with its copy, or with the deletion of that."""
+    def __init__(self, store: Callable[[Span | None, Mapping[bytes, bytes | None]], None]) -> None:
+        """``store`` writes a span, if any, and pieces by their first keys. None deletes a piece."""
         self.size = 0
         """The bytes of all copies."""
         self.waiting: OrderedDict[Span, None] = OrderedDict()
@@ -82,7 +104,8 @@ class Copies:
         keys = len(span.keys or ())
         if span.copy is None:
             return keys >= KEYS_MIN and span not in self._too_large
-        return RENEW_DIVISOR * len(span.copy.outdated) > keys or self._has_compacted_values(span)
+        is_slow = LOOKUP_BYTES * len(span.copy.outdated) > span.copy.size + KEY_BYTES * keys
+        return is_slow or self._has_compacted_values(span)
 
     def _has_compacted_values(self, span: Span) -> bool:
         return span.copy is not None and bool(span.copy.outdated) and span.copy.intact_at < self._compacted
@@ -98,11 +121,10 @@ class Copies:
         self.review(span)
 
     def remove(self, span: Span) -> None:
+        """Forget a span that is split or joined, and delete its copy."""
         self.waiting.pop(span, None)
         self._too_large.discard(span)
-        if span.copy is not None:
-            self.size -= span.copy.size
-            del self._copied[span]
+        self._store(None, self._take_copy(span))
 
     def outdate(
         self, keys: Iterable[tuple[bytes, Span]], records: dict[bytes, Stored], after: int
@@ -136,6 +158,8 @@ class Copies:
         span, _ = self.waiting.popitem(last=False)
         keys = span.keys or []
         size, size_max = 0, AVERAGE_BYTES_MAX * len(keys)
+        if len(keys) < KEYS_MIN:
+            self.drop(span)
         if not self.is_due(span):
             return 0
         if self.size - (span.copy.size if span.copy else 0) + size_max > bytes_max:
@@ -143,19 +167,19 @@ class Copies:
                 self.drop(span)
             self.review(span)
             return 0
-        copied, payloads = read(reader, span), []
-        for key in keys:
-            payloads.append((copied.get(key) or current(key))[PAYLOAD])
-            size += len(key) + len(payloads[-1])
-            if size > size_max:
-                self._too_large.add(span)
-                self.drop(span)
-                return size
-        raw = with_checksum(copy_key(span.start), msgpack.packb([revision, keys, payloads]))
-        self.remove(span)
-        span.copy = Copy(revision, len(raw), set(), revision)
+        payloads = []
+        for part, copied in [(keys, {})] if span.copy is None else read(reader, span.copy, keys):
+            for key in part:
+                payloads.append((copied.get(key) or current(key))[PAYLOAD])
+                size += len(key) + len(payloads[-1])
+                if size > size_max:
+                    self._too_large.add(span)
+                    self.drop(span)
+                    return size
+        pieces = _pieces(revision, keys, payloads)
+        self._store(span, {**self._take_copy(span), **pieces})
+        span.copy = Copy(revision, sum(map(len, pieces.values())), list(pieces), set(), revision)
         self.add(span)
-        self._store(span, raw)
         return size
 
     def shrink(self, bytes_max: float) -> None:
@@ -167,42 +191,13 @@ class Copies:
 
     def drop(self, span: Span) -> None:
         if span.copy is not None:
-            self.size -= span.copy.size
-            del self._copied[span]
-            span.copy = None
-            self._store(span, None)
+            self._store(span, self._take_copy(span))
 
-
-class CopyReader:
-    """Reads copies where they save work, and keeps the last few for the following pages of a scan."""
-
-    def __init__(self, reader: Reader) -> None:
-        self._reader = reader
-        self._last: dict[bytes, tuple[Copy, dict[bytes, Stored]]] = {}
-        """By the span's end, oldest first. There are no records if the copy was not worth reading."""
-
-    def records(self, span: Span, wanted: Sequence[bytes], cache: dict[bytes, Stored]) -> dict[bytes, Stored]:
-        """Return what ``read`` would; or nothing, if it costs less to look up the ``wanted`` keys."""
-        copy, count = span.copy, len(span.keys or ())
-        sample = wanted[::SAMPLE_STEP]
-        uncached = 1 - sum(map(cache.__contains__, sample)) / len(sample)
-        if copy is None or not uncached:
+    def _take_copy(self, span: Span) -> dict[bytes, None]:
+        """Take the copy from ``span``, if it has one; return the deletions of its pieces."""
+        copy, span.copy = span.copy, None
+        if copy is None:
             return {}
-        # A scan that has come from this span or the one before will probably go through all of it.
-        lookups = uncached * (count if span.start in self._last or span.end in self._last else len(wanted))
-        last_copy, records = self._last.pop(span.end, (None, {}))
-        if last_copy is copy and records:
-            _discard(records, copy.outdated)
-        elif (lookups - 1) * LOOKUP_BYTES >= copy.size + KEY_BYTES * count:
-            records = read(self._reader, span)
-        else:
-            records = {}
-        self._last[span.end] = copy, records
-        if len(self._last) > KEPT_MAX:
-            del self._last[next(iter(self._last))]
-        return records
-
-
-def _discard(records: dict[bytes, Stored], keys: set[bytes]) -> None:
-    for key in keys:
-        records.pop(key, None)
+        self.size -= copy.size
+        del self._copied[span]
+        return dict.fromkeys(copy.firsts)

@@ -24,14 +24,14 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final
 
 from journal.errors import RecordDamaged
 from journal.space import spans
-from journal.space.copies import Copies, copy_key
+from journal.space.copies import Copies, piece_key
 from journal.space.range_set import between
 from journal.space.recent import RecentKeys
 from journal.space.record import CREATED, PAYLOAD, Stored, Superseded
@@ -310,8 +310,6 @@ class LiveKeys:
                 self._unsaved.pop(span, None)
                 self.copies.remove(span)
                 self._due[spans.span_key(span.start)] = None
-                if span.copy is not None:
-                    self._due[copy_key(span.start)] = None
         for span in new:
             if span not in kept:
                 self._count(span, 1)
@@ -335,9 +333,10 @@ class LiveKeys:
 
     # -- storage --------------------------------------------------------------------
 
-    def _store_copy(self, span: Span, raw: bytes | None) -> None:
-        self._due[copy_key(span.start)] = raw
-        self._due[spans.span_key(span.start)] = span
+    def _store_copy(self, span: Span | None, pieces: Mapping[bytes, bytes | None]) -> None:
+        self._due.update({piece_key(first): raw for first, raw in pieces.items()})
+        if span is not None:
+            self._due[spans.span_key(span.start)] = span
 
     def writes(self, revision: int) -> list[Write]:
         """Return the writes that are due, to be stored with or after the slot that ended at ``revision``."""
@@ -387,7 +386,7 @@ class LiveKeys:
 
     def repair(self, damaged_key: bytes) -> None:
         """Replace a damaged record: a copy by itself, anything else with the whole index."""
-        if not damaged_key.startswith(copy_key(b"")):
+        if not damaged_key.startswith(piece_key(b"")):
             self.discard([damaged_key])
             return
         span = self.span_of(damaged_key[2:])

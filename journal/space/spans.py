@@ -57,6 +57,8 @@ class Copy:
 
     revision: int
     size: int
+    firsts: list[bytes]
+    """The first key of each of its pieces."""
     outdated: set[bytes]
     """The keys of the span that were created, overwritten or deleted after ``revision``."""
     intact_at: int
@@ -271,8 +273,9 @@ def span_key(start: bytes) -> bytes:
 
 
 def pack_span(span: Span) -> bytes:
-    copy = span.copy and (span.copy.revision, span.copy.size, sorted(span.copy.outdated), span.copy.intact_at)
-    fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.dead_ranges, copy
+    copy = span.copy
+    copied = copy and (copy.revision, copy.size, copy.firsts, sorted(copy.outdated), copy.intact_at)
+    fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.dead_ranges, copied
     return with_checksum(span_key(span.start), msgpack.packb(fields))
 
 
@@ -282,8 +285,8 @@ def unpack_span(key: bytes, raw: bytes) -> Span:
         end, live, dead, keys, deleted_at, dead_ranges, copy = msgpack.unpackb(verify_checksum(key, raw))
         dead_ranges = [(first, last, revision, newest) for first, last, revision, newest in dead_ranges]
         if copy is not None:
-            revision, size, outdated, intact_at = copy
-            copy = Copy(revision, size, set(outdated), intact_at)
+            revision, size, firsts, outdated, intact_at = copy
+            copy = Copy(revision, size, firsts, set(outdated), intact_at)
         return Span(key[2:], end, live, dead, keys, deleted_at, dead_ranges, copy)
     except (ValueError, TypeError) as error:
         raise RecordDamaged(key, f"it does not decode: {error}") from error

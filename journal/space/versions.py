@@ -172,7 +172,6 @@ class Versions:
     def _read_from(self, reader: Reader) -> None:
         self._reader = reader
         self._older = OlderVersions(reader, self._place_of)
-        self._copies = copies.CopyReader(reader)
 
     # -- current records --------------------------------------------------------
 
@@ -263,15 +262,15 @@ class Versions:
 
     def copied(self, listed: list[bytes]) -> Iterator[tuple[list[bytes], dict[bytes, Stored]]]:
         """Yield the sorted, ``listed`` keys in parts, each with the records that a copy has of them. That is
-        none if the copy is not worth reading. A slot that is being folded may have newer ones."""
+        none if they are cached. A slot that is being folded may have newer ones."""
         done = first = 0
         while self.live.copies.size and first < len(listed) >= copies.KEYS_MIN:
             span = self.live.span_of(listed[first])
             last = bisect_left(listed, span.end, first) if span.end else len(listed)
-            if span.copy and (records := self._copies.records(span, listed[first:last], self.young)):
+            if span.copy and copies.is_wanted(listed[first:last], self.young):
                 if done < first:
                     yield listed[done:first], {}
-                yield listed[first:last], records
+                yield from copies.read(self._reader, span.copy, listed[first:last])
                 done = last
             first = last
         if done < len(listed):

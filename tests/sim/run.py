@@ -110,7 +110,7 @@ def _format(options: Options) -> Iterator[None]:
         (journal.space.live, "REINDEX_ROWS_MAX", (3, 20, 100)[options.seed % 3]),
         (journal.space.live, "REPLAY_KEYS_MAX", (0, 10, 50, 200, 8_192)[options.seed % 5]),
         (journal.space.copies, "KEYS_MIN", (1, 1, 8)[options.seed // 4 % 3]),
-        (journal.space.copies, "LOOKUP_BYTES", 10**6),
+        (journal.space.copies, "PIECE_KEYS", (1, 3, 64)[options.seed // 5 % 3]),
         (journal.space.copies, "DROP_DIVISOR", (0, 2)[options.seed // 8 % 2]),
         (journal.node.disk.maintenance, "COPY_ROUND_S", (0.1, 2.0, 0.5)[options.seed // 3 % 3]),
         (journal.space.versions, "TOMBSTONES_CACHED_MAX", (0, 16_384, 3)[options.seed // 2 % 3]),

@@ -15,7 +15,7 @@ from journal.node.lease.clock import LeaseClock
 from journal.offers import Delete, LeaseGrant, LeaseRevoke, Offer, Put
 from journal.repair.scrub import LOOKUPS_PER_RECORD, SCRUB_BYTES_PER_STEP, Scrub
 from journal.space import Space
-from journal.space.copies import copy_key
+from journal.space.copies import piece_key
 from journal.storage.records import ENDED, SPANS, family_end
 from journal.storage.state import read_state
 from journal.storage.usage import Usage
@@ -136,12 +136,12 @@ async def test_node_copies_a_busy_span_once_a_round_and_drops_the_copy_when_its_
         node, storage = await cluster.leader(), cluster.storages[1]
         await submit(node, *(Offer((Put(key, b""),)) for key in keys))
         await submit(node, *(Offer((Delete(key),)) for key in keys[::2]))
-        await cluster.until(lambda: storage.get(copy_key(b"")))
+        await cluster.until(lambda: storage.get(piece_key(keys[1])))
         copies, end = set(), trio.current_time() + 2 * COPY_ROUND_S
         while trio.current_time() < end:
             await submit(node, *(Offer((Put(key, b""),)) for key in keys[1:6:2]))
             await trio.sleep(0.1)
-            copies.add(storage.get(copy_key(b"")))
+            copies.add(storage.get(piece_key(keys[1])))
         assert 2 <= len(copies) <= 4
         storage.free_bytes = lambda: 10_000
-        await cluster.until(lambda: not storage.get(copy_key(b"")))
+        await cluster.until(lambda: not storage.get(piece_key(keys[1])))

@@ -154,7 +154,7 @@ class Story:
         storage = self.world.storage
         if keys := [key for key, _raw in storage.iterate(SPANS, family_end(SPANS))]:
             key, raw = self.rng.choice(keys), self.rng.choice((None, b"damaged"))
-            is_copy = key.startswith(copies.copy_key(b""))
+            is_copy = key.startswith(copies.piece_key(b""))
             # Only a span's record leads to its sentinel, which would otherwise stay, as a harmless tombstone.
             storage.write_now(
                 [(key, raw), *([] if raw or is_copy else [(spans.sentinel_key(key[2:]), None)])], sync=True
@@ -202,7 +202,7 @@ class Story:
             spans.LAST_SENTINEL,
             *map(spans.span_key, index._starts),
             *index._sentinels(0, 1000),
-            *(copies.copy_key(span.start) for span in index._spans if span.copy),
+            *(copies.piece_key(first) for span in index._spans if span.copy for first in span.copy.firsts),
         }
         assert set(index_keys(self.world.storage)) == expected, "no record is left behind"
 
@@ -255,8 +255,8 @@ def test_index_changes_no_read_and_no_verdict_through_crashes_compaction_and_sna
         monkeypatch.setattr(live, "LISTED_BYTES_MAX", choice((500, 1 << 20, 1 << 20)))
         monkeypatch.setattr(spans, "DELETION_BYTES", choice((20, 512)))
         monkeypatch.setattr(copies, "KEYS_MIN", 1)
-        monkeypatch.setattr(copies, "LOOKUP_BYTES", choice((1_000, 10**6)))
-        monkeypatch.setattr(copies, "KEY_BYTES", -100)
+        monkeypatch.setattr(copies, "LOOKUP_BYTES", choice((100, 10**6)))
+        monkeypatch.setattr(copies, "PIECE_KEYS", choice((1, 2, 64)))
         monkeypatch.setattr(copies, "SAMPLE_STEP", 1)
         monkeypatch.setattr(copies, "DROP_DIVISOR", choice((0, 0, 2)))
         monkeypatch.setattr("journal.space.versions.TOMBSTONES_CACHED_MAX", choice((0, 5, 1000)))
@@ -647,6 +647,9 @@ def test_newly_listed_keys_are_put_in_the_cache() -> None:
 # -- copies ---------------------------------------------------------------------------------
 
 
+FIRST_PIECE = copies.piece_key(LIVE[0])
+
+
 def with_copies(keys: Sequence[bytes] = LIVE, value: bytes = b"v") -> World:
     """Return a restarted node on which ``keys`` are in one listed span, which is copied."""
     world = World(storage=CountingStorage())
@@ -659,10 +662,10 @@ def with_copies(keys: Sequence[bytes] = LIVE, value: bytes = b"v") -> World:
     return world
 
 
-@pytest.mark.parametrize("limit", [20, 500])
-def test_scan_of_uncached_keys_reads_one_record_for_their_span(limit: int) -> None:
+@pytest.mark.parametrize(("limit", "work"), [(20, 8), (500, 2)])
+def test_scan_of_uncached_keys_reads_the_pieces_of_their_copy(limit: int, work: int) -> None:
     world = with_copies()
-    assert work_of(world, lambda: scanned(world.space, *RANGE, limit=limit)) <= 2
+    assert work_of(world, lambda: scanned(world.space, *RANGE, limit=limit)) <= work
     assert len(world.space.versions.young) <= 1
 
 
@@ -671,10 +674,10 @@ def test_range_delete_finds_uncached_keys_in_the_copy() -> None:
     assert work_of(world, lambda: world.space.versions.rows(*RANGE, 500, since=world.space.revision)) <= 2
 
 
-def test_copy_is_not_read_for_cached_keys_or_for_few_of_its_keys_until_a_scan_goes_on() -> None:
-    world = with_copies(value=bytes(1_000))
-    assert work_of(world, lambda: world.space.page(*RANGE, None, 10, 1 << 20)) == 10
-    assert work_of(world, lambda: world.space.page(LIVE[10], RANGE[1], None, 10, 1 << 20)) == 1
+def test_page_reads_only_the_pieces_that_it_needs_and_none_for_cached_keys() -> None:
+    world = with_copies(value=bytes(2_500))
+    assert work_of(world, lambda: world.space.page(LIVE[50], RANGE[1], None, 10, 1 << 20)) == 1
+    assert work_of(world, lambda: world.space.page(*RANGE, None, 500, 30_000)) == 2
     restart(world)
     for key in LIVE:
         world.space.get(key)
@@ -687,7 +690,7 @@ def test_changed_keys_are_looked_up_until_they_are_so_many_that_the_copy_is_rene
     is_restarted: bool,
 ) -> None:
     world = with_copies()
-    for changed, work in ((LIVE[:3], 1 + 3), (LIVE[3:10], 1), (LIVE, 1)):
+    for changed, work in ((LIVE[:3], 2 + 3), (LIVE[3:10], 2), (LIVE, 2)):
         commit(world, [Put(key, b"new") for key in changed])
         if is_restarted:
             restart(world)
@@ -704,7 +707,7 @@ def test_start_outdates_the_copy_of_a_key_whose_tombstone_is_compacted() -> None
     commit(world, [Delete(LIVE[0])])
     compact(world)
     restart(world)
-    assert list(copies.read(world.storage, world.space.versions.live.span_of(LIVE[0]))) == LIVE[1:]
+    assert [key for _part, records in world.space.versions.copied(LIVE) for key in records] == LIVE[1:]
 
 
 def test_old_condition_sees_what_its_slot_wrote_to_a_copied_key(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -717,15 +720,10 @@ def test_old_condition_sees_what_its_slot_wrote_to_a_copied_key(monkeypatch: pyt
     assert isinstance(verdict, Rejected) and verdict.key == LIVE[1]
 
 
-def test_page_that_is_full_reads_no_further_copy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(spans, "SPAN_KEYS", 16)
-    world = with_live_keys()
-    come_and_go(world, DEAD["between"])
-    index_all(world)
-    copy_all(world)
-    restart(world)
-    assert work_of(world, lambda: world.space.page(LIVE[20], RANGE[1], None, 500, 100)) <= 10
-    assert len(world.space.versions._copies._last) <= 2
+def test_large_values_are_copied_again_only_after_more_changes() -> None:
+    world = with_copies(value=bytes(1_000))
+    commit(world, [Put(key, b"") for key in LIVE[:15]])
+    assert not world.space.versions.live.copies.waiting
 
 
 def test_queue_does_not_make_its_span_remember_ever_more_keys() -> None:
@@ -745,7 +743,7 @@ def test_large_values_are_not_copied_nor_read_again_after_each_change() -> None:
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_compaction_removes_a_deleted_value_from_its_copy(is_restarted: bool, bytes_max: float) -> None:
     world = with_copies()
-    then, copied = world.space.revision, world.storage.get(copies.copy_key(b""))
+    then, copied = world.space.revision, world.storage.get(FIRST_PIECE)
     commit(world, [Delete(LIVE[1])])
     for revision in (then, world.space.revision):
         world.compact(revision)
@@ -753,7 +751,7 @@ def test_compaction_removes_a_deleted_value_from_its_copy(is_restarted: bool, by
             restart(world)
         copy_all(world, bytes_max)
         world.flush()
-        raw = world.storage.get(copies.copy_key(b"")) or b""
+        raw = world.storage.get(FIRST_PIECE) or b""
         assert (raw == copied) == (LIVE[1] in raw) == (revision == then)
 
 
@@ -762,17 +760,17 @@ def test_copies_give_way_on_a_disk_that_fills_and_come_back() -> None:
     world.pending.append((world.space.applied, world.space.drop_copies(100)))
     copy_all(world, 100)
     world.flush()
-    assert world.storage.get(copies.copy_key(b"")) is None and scanned(world.space, *RANGE) == LIVE
+    assert world.storage.get(FIRST_PIECE) is None and scanned(world.space, *RANGE) == LIVE
     copy_all(world)
     world.flush()
-    assert world.storage.get(copies.copy_key(b""))
+    assert world.storage.get(FIRST_PIECE)
 
 
 @pytest.mark.parametrize(
     "payload", [None, b"\xc1", b"\x00", [LIVE, [b"short"] * 100], [LIVE, [7] * 100], [LIVE, []]], ids=range(6)
 )
 def test_damaged_copy_is_not_used(payload: bytes | list[object] | None) -> None:
-    world, key = with_copies(), copies.copy_key(b"")
+    world, key = with_copies(), FIRST_PIECE
     if isinstance(payload, list):
         payload = msgpack.packb([world.space.revision, *payload])
     world.storage.write_now(
@@ -839,7 +837,7 @@ def test_scrub_finds_a_span_that_would_hide_a_key(fault: str) -> None:
     if "live" in fault:
         span.keys = span.keys and span.keys[1:]
     elif "change" in fault:
-        span.copy = spans.Copy(0, 0, set(), 0)
+        span.copy = spans.Copy(0, 0, [], set(), 0)
     else:
         span.deleted_at = 0
     world.storage.write_now([(spans.span_key(span.start), spans.pack_span(span))], sync=True)
