@@ -28,7 +28,7 @@ from tests.sim.determinism import cancelled_in_order, jumping_clock, seed_schedu
 
 pytest_plugins = [
     f"tests.harness.{name}" for name in ("sets", "workers", "timing", "enclosure", "forks", "authorities")
-]
+] + ["synod.testing.plugin"]
 pytest.register_assert_rewrite("tests.support")
 
 # Property tests draw the same examples every time, and do not fail because the machine is busy.
