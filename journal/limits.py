@@ -43,11 +43,14 @@ FOLD_LEASES_MAX = 100_000
 FOLD_LEASE_KEYS_MAX = 10_000
 """Maximum keys bound to one lease: they are all deleted at one revision when it ends."""
 
+FOLD_LEASE_MORE_KEYS_MAX = 100_000
+"""The same for a lease of etcd's API. Their size is limited to that of 10,000 longest keys."""
+
 FOLD_BINDINGS_MAX = 1_000_000
 """Maximum keys bound to all leases together."""
 
 LEASE_TTL_MS_MIN = 500
-LEASE_TTL_MS_MAX = 24 * 3600 * 1000
+LEASE_TTL_MS_MAX = 9_000_000_000_000
 
 KEY_BYTES_MAX = 4_096
 LABEL_BYTES_MAX = 256

@@ -47,6 +47,9 @@ from journal.util.lazy import dataclass
 from journal.util.text import printable
 
 INT64_MAX: Final = 2**63 - 1
+UINT64_MAX: Final = 2**64 - 1
+MORE_KEYS: Final = -1
+"""A lease grant with this TTL grants nothing, but lets later puts reach ``FOLD_LEASE_MORE_KEYS_MAX``."""
 INT64_MIN: Final = -(2**63)
 
 PUT: Final = 0

@@ -39,6 +39,11 @@ _RELATIONS: Final[tuple[Callable[[Any, Any], bool], ...]] = (
 _ABSENT: Final = Record(Revision(0), Revision(0), 0, 0, b"")
 
 
+def signed(lease: int) -> int:
+    """Return a lease's id as etcd's clients see it: its 64 bits, read with a sign."""
+    return lease - 2**64 if lease > INT64_MAX else lease
+
+
 class Test(NamedTuple):
     """A comparison of one field of a key's ``Record`` with a constant, such as "version > 0"."""
 
@@ -51,7 +56,8 @@ class Test(NamedTuple):
         """Evaluate the comparison. For an absent key (None), numeric fields are 0 and value tests fail."""
         if record is None and self.field == "value":
             return False
-        return _RELATIONS[self.relation](getattr(record or _ABSENT, self.field), self.operand)
+        actual = getattr(record or _ABSENT, self.field)
+        return _RELATIONS[self.relation](signed(actual) if self.field == "lease" else actual, self.operand)
 
 
 class Compare(NamedTuple):

@@ -32,9 +32,11 @@ from journal.offers import (
     INT64_MIN,
     LEASE_GRANT,
     LEASE_REVOKE,
+    MORE_KEYS,
     PUT,
     SET_ADD,
     SET_REMOVE,
+    UINT64_MAX,
     RawBatch,
 )
 from journal.space import plain
@@ -238,7 +240,7 @@ def _passes_fast_check(offer: Any, sequence_min: int, sequence_end: int, limits:
             _kind, key, value, lease = mutation
             if type(value) is not bytes or len(value) > value_max:
                 return False
-            if type(lease) is not int or not 0 <= lease <= INT64_MAX:
+            if type(lease) is not int or not 0 <= lease <= UINT64_MAX:
                 return False
         elif kind == DELETE and size == 2:
             key = mutation[1]
@@ -246,7 +248,7 @@ def _passes_fast_check(offer: Any, sequence_min: int, sequence_end: int, limits:
             ttl_ms = mutation[2] if size == 3 else LEASE_TTL_MS_MIN
             if type(ttl_ms) is not int or not LEASE_TTL_MS_MIN <= ttl_ms <= LEASE_TTL_MS_MAX:
                 return False
-            if type(mutation[1]) is not int or not 0 < mutation[1] <= INT64_MAX:
+            if type(mutation[1]) is not int or not 0 < mutation[1] <= UINT64_MAX:
                 return False
             continue
         else:
@@ -282,8 +284,8 @@ def _check_mutation(where: str, mutation: Any, limits: Limits) -> int:
         _check_range(where, mutation[1], mutation[2])
         return 1
     if kind >= LEASE_GRANT:
-        _check_number(f"{where}.lease", mutation[1], low=1)
-        if kind == LEASE_GRANT:
+        _check_number(f"{where}.lease", mutation[1], low=1, high=UINT64_MAX)
+        if kind == LEASE_GRANT and not (type(mutation[2]) is int and mutation[2] == MORE_KEYS):
             _check_number(f"{where}.ttl_ms", mutation[2], low=LEASE_TTL_MS_MIN, high=LEASE_TTL_MS_MAX)
         return 1
     _check_key(f"{where}.key", mutation[1])
@@ -295,7 +297,7 @@ def _check_mutation(where: str, mutation: Any, limits: Limits) -> int:
             raise OfferInvalid(
                 f"{where}.value", f"{len(value)} bytes is over value_bytes_max={limits.value_bytes_max}"
             )
-        _check_number(f"{where}.lease", lease)
+        _check_number(f"{where}.lease", lease, high=UINT64_MAX)
         return 1
     if kind == ADJUST:
         return _check_adjust(where, mutation[2], mutation[3], mutation[4])

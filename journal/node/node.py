@@ -29,6 +29,7 @@ from journal.errors import (
     StorageError,
     Unavailable,
 )
+from journal.intake import newer
 from journal.intake.admission import Reply
 from journal.intake.arrivals import Arrivals, Authorizer
 from journal.intake.footprint import explained
@@ -99,6 +100,7 @@ class Node(NodeLoop):
             env, self, membership=membership, incarnation=incarnation, disk_free=disk_free, driver=driver
         )
         self._has_stopped = trio.Event()
+        self._admits_newer = False
         arrivals = Arrivals(config.limits, self._admit)
         super().__init__(parts, transport, arrivals, self._serve_call, self._has_stopped.set, links)
         self._report = Report(parts, links, certificate, lambda: self.is_fold_deferred)
@@ -282,7 +284,7 @@ class Node(NodeLoop):
             raise self._leader_state.leader_error()
         if (refusal := self._disk_space.refusal(batch, self._clock.now())) is not None:
             raise refusal
-        if batch.base > self.space.revision:
+        if batch.base > self.space.revision or self._is_too_new(batch):
             self._submit_after_barrier(batch, reply)
         else:
             self._enqueue(batch, reply)
@@ -290,7 +292,9 @@ class Node(NodeLoop):
     def _submit_after_barrier(self, batch: RawBatch, reply: Reply) -> None:
         """Admit a batch whose client has seen a later revision (``base``) than this node, after a read
         barrier. If ``base`` is still ahead then, refuse it: it comes from a recreated or restored cluster,
-        which may have decided the offer already. Later commits here would hide that."""
+        which may have decided the offer already. Later commits here would hide that.
+
+        A batch that seems too new for the members waits too: an earlier leader may have admitted it."""
 
         def folded(revision: Revision | JournalError) -> None:
             if isinstance(revision, JournalError):
@@ -299,6 +303,8 @@ class Node(NodeLoop):
                 reply(RevisionInFuture(Revision(batch.base), revision))
             elif not self._leader_state.leads or self._stopping:
                 reply(self._leader_state.leader_error())
+            elif self._is_too_new(batch):
+                reply(newer.refusal())
             else:
                 try:
                     self._enqueue(batch, reply)
@@ -309,7 +315,7 @@ class Node(NodeLoop):
 
     def _enqueue(self, batch: RawBatch, reply: Reply) -> None:
         may_rewrite = not isinstance(reply, ComparingReply) or (
-            batch.work >= UNKNOWN and self._do_all_know_rewrites()  # only such batches have ranges
+            batch.work >= UNKNOWN and self._are_all_upgraded()  # only such batches have ranges
         )
         self._admission.submit(batch, reply, is_from_client=True, may_rewrite=may_rewrite)
         wait_s = self._wait_s(self._clock.now())
@@ -318,8 +324,14 @@ class Node(NodeLoop):
         elif wait_s < inf:
             self._driver.wake_in(wait_s)
 
-    def _do_all_know_rewrites(self) -> bool:
-        """Return whether every member has told this leader that it would recognize a rewritten offer."""
+    def _is_too_new(self, batch: RawBatch) -> bool:
+        if self._admits_newer or not newer.is_newer(batch) or self._are_all_upgraded():
+            return False
+        self._admits_newer = newer.was_admitted(self.space.leases)
+        return not self._admits_newer
+
+    def _are_all_upgraded(self) -> bool:
+        """Return whether every member has told this leader that it has version 1.1 or later."""
         core = self._core
         informed = {node for node, peer in core.peers_progress.items() if peer.knows_rewrites}
         return {*core.membership.nodes, *core.newest_membership[1].nodes} <= {self.config.node, *informed}

@@ -168,7 +168,8 @@ class HeartbeatReply:
     """How many revisions of the compaction request ``compact_to`` are due only to low disk space."""
     disk_hangs: bool = False
     knows_rewrites: bool = True
-    """False if the follower's version takes the retry of a rewritten offer for another offer."""
+    """False if the follower's version takes the retry of a rewritten offer for another offer, and
+    refuses the offers of ``journal.intake.newer``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASE_KEYS_MAX, FOLD_LEASES_MAX
-from journal.offers import ADJUST, DELETE, DELETE_RANGE, LEASE_GRANT, PUT, SET_ADD, Reason, Rejected
+from journal.limits import (
+    FOLD_BINDINGS_MAX,
+    FOLD_LEASE_KEYS_MAX,
+    FOLD_LEASE_MORE_KEYS_MAX,
+    FOLD_LEASES_MAX,
+    KEY_BYTES_MAX,
+)
+from journal.offers import (
+    ADJUST,
+    DELETE,
+    DELETE_RANGE,
+    LEASE_GRANT,
+    MORE_KEYS,
+    PUT,
+    SET_ADD,
+    Reason,
+    Rejected,
+)
 from journal.space.mutations import Fields, Refused, adjust, set_add, set_remove
 from journal.space.reached import RangeIndex
 from journal.space.record import ABSENT, BOUND_TO, MODIFIED, VERSION, Stored, succeed, value_of
@@ -25,7 +41,9 @@ KEYS_PER_STEP: Final = 256
 
 class Attempt:
     __slots__ = (
+        "_allows_more_keys",
         "_bound",
+        "_bound_bytes",
         "_decoded",
         "_leased",
         "_leases",
@@ -44,6 +62,8 @@ class Attempt:
         self._staged: dict[bytes, Stored] = {}
         self._leases: dict[int, int] = {}  # lease -> ttl in ms; 0: revoked
         self._bound: dict[int, int] = {}  # lease -> how many keys this offer binds to it
+        self._bound_bytes = 0
+        self._allows_more_keys = False
         self._leased: dict[int, list[bytes]] = {}  # lease -> those keys
         self._range_index: RangeIndex | None = None
         self._decoded: dict[bytes, tuple[Stored, Fields]] = {}
@@ -90,6 +110,8 @@ class Attempt:
                     self._range_index.staged(mutation[1], self._staged[mutation[1]])
             else:
                 self.computed.append([index, None])
+        elif mutation[2] == MORE_KEYS:
+            self._allows_more_keys = True
         else:
             self._grant(mutation[1], mutation[2])
 
@@ -157,7 +179,7 @@ class Attempt:
 
     def _put(self, key: bytes, value: bytes, lease: int) -> None:
         if lease and self._current(key)[BOUND_TO] != lease:
-            self._bind(lease)
+            self._bind(lease, key)
             self._leased.setdefault(lease, []).append(key)
         self._stage(key, value, lease)
 
@@ -193,14 +215,21 @@ class Attempt:
         staged = self._leases.get(lease)
         return lease in self._space.lease_table.leases if staged is None else staged > 0
 
-    def _bind(self, lease: int) -> None:
+    def _bind(self, lease: int, key: bytes) -> None:
         """Check that ``lease`` can take one more key. Keys that the offer unbinds still count, to be safe."""
         if not self._exists(lease):
             raise Refused(Reason.LEASE, actual=lease)
         bound = self._bound[lease] = self._bound.get(lease, 0) + 1
         existing = self._space.lease_table.leases.get(lease)
-        if bound + (len(existing.keys) if existing else 0) > FOLD_LEASE_KEYS_MAX:
-            raise Refused(Reason.LIMIT, "FOLD_LEASE_KEYS_MAX")
+        self._bound_bytes += len(key)
+        count = bound + (len(existing.keys) if existing else 0)
+        if count > FOLD_LEASE_KEYS_MAX:
+            if not self._allows_more_keys:
+                raise Refused(Reason.LIMIT, "FOLD_LEASE_KEYS_MAX")
+            # The commit that ends a lease lists its keys, and must still fit a tail's message.
+            size = self._bound_bytes + (existing.key_bytes if existing else 0)
+            if count > FOLD_LEASE_MORE_KEYS_MAX or size > FOLD_LEASE_KEYS_MAX * KEY_BYTES_MAX:
+                raise Refused(Reason.LIMIT, "FOLD_LEASE_MORE_KEYS_MAX")
         if self._space.lease_table.bindings + sum(self._bound.values()) > FOLD_BINDINGS_MAX:
             raise Refused(Reason.LIMIT, "FOLD_BINDINGS_MAX")
 
@@ -216,8 +245,12 @@ class Attempt:
         if not self._exists(lease):
             raise Refused(Reason.LEASE, actual=lease)
         existing = self._space.lease_table.leases.get(lease)
-        keys = {key for key in (existing.keys if existing else ()) if self._current(key)[BOUND_TO] == lease}
-        keys.update(key for key in self._leased.get(lease, ()) if self._staged[key][BOUND_TO] == lease)
+        staged = self._staged
+        keys = {  # without reading their records, which is left to the steps of ``_delete``
+            key
+            for key in (*(existing.keys if existing else ()), *self._leased.get(lease, ()))
+            if key not in staged or staged[key][BOUND_TO] == lease
+        }
         yield from self._delete(index, sorted(keys))
         if self._range_index is not None:
             for key in keys:

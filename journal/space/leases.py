@@ -14,13 +14,14 @@ from journal.util.dicts import shrink
 class Lease:
     """A lease that was granted and not revoked."""
 
-    __slots__ = ("granted_revision", "keys", "ttl_ms")
+    __slots__ = ("granted_revision", "key_bytes", "keys", "ttl_ms")
 
     def __init__(self, ttl_ms: int, granted_revision: int) -> None:
         self.ttl_ms = ttl_ms
         self.granted_revision = granted_revision
         self.keys: set[bytes] = set()
         """Bound keys. Sort them before iterating if the order is observable."""
+        self.key_bytes = 0
 
     def __repr__(self) -> str:
         return (
@@ -52,10 +53,12 @@ class LeaseTable:
         """Move ``key`` from lease ``old`` to lease ``new``; 0 is no lease."""
         if old:
             self.leases[old].keys.remove(key)
+            self.leases[old].key_bytes -= len(key)
             self.bindings -= 1
             writes.append((binding_key(old, key), None))
         if new:
             self.leases[new].keys.add(key)
+            self.leases[new].key_bytes += len(key)
             self.bindings += 1
             record = binding_key(new, key)
             writes.append((record, with_checksum(record, b"")))
@@ -66,6 +69,7 @@ class LeaseTable:
     def restore_binding(self, record: bytes) -> None:
         lease = NUMBER.unpack_from(record, 1)[0]
         self.leases[lease].keys.add(record[9:])
+        self.leases[lease].key_bytes += len(record) - 9
         self.bindings += 1
 
 
@@ -93,7 +97,7 @@ class LeaseOverlay(LeaseTable):
             original = self._table.leases.get(lease)
             if original is not None and self.leases[lease] is original:
                 copy = self.leases[lease] = Lease(original.ttl_ms, original.granted_revision)
-                copy.keys = set(original.keys)
+                copy.keys, copy.key_bytes = set(original.keys), original.key_bytes
                 self._copies[lease] = original, copy
         super().rebind(key, old, new, writes)
 
@@ -101,7 +105,7 @@ class LeaseOverlay(LeaseTable):
         """Publish the changes. A surviving lease keeps its object identity, so its expiry timer continues."""
         for lease, (original, copy) in self._copies.items():
             if self.leases.get(lease) is copy:
-                original.keys = copy.keys
+                original.keys, original.key_bytes = copy.keys, copy.key_bytes
                 self.leases[lease] = original
         self._table.leases, self._table.bindings = self.leases, self.bindings
 

@@ -36,7 +36,7 @@ def lease() -> None:
 
 @lease.command(epilog=examples("synod lease grant 30", "synod lease grant 0.5 --id 4711 --json"))
 @target_options
-@click.argument("ttl", type=Duration(LEASE_TTL_MS_MIN / 1000, LEASE_TTL_MS_MAX / 1000), metavar="SECONDS")
+@click.argument("ttl", type=Duration(LEASE_TTL_MS_MIN / 1000, LEASE_TTL_MS_MAX // 1000), metavar="SECONDS")
 @option("--id", "number", type=click.IntRange(1, 2**63 - 1), help="Lease id.  [default: random]")
 def grant(target: Target, ttl: float, number: int | None) -> None:
     """Grant a lease with a TTL of SECONDS, and print its id."""

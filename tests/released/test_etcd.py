@@ -36,6 +36,8 @@ def test_an_old_node_folds_the_largest_put_and_receives_it_in_a_snapshot(release
         cluster.wait_ready(READY_S)
         with sync.connect(cluster.endpoints) as journal, Client(cluster.endpoints[0]) as etcd:
             journal.transfer_leadership(NodeId(1))
+            for newer in (pb.LeaseGrantRequest(TTL=86_401), pb.LeaseGrantRequest(ID=-1, TTL=600)):
+                assert "version 1.1 on every member" in etcd.outcome(newer)[1]
             cluster.kill_node(3)
             behind = max(view.said.applied for view in cluster.status() if view.said)
             lease = etcd(pb.LeaseGrantRequest(TTL=600)).ID

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from journal.errors import JournalError, OfferInvalid, Overloaded, Unavailable
 from journal.intake.admission import RETRY_AFTER_MS, Reply
 from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASES_MAX
-from journal.offers import Expired, LeaseGrant, Offer, Put, Reason, Rejected, pack_nameless
+from journal.offers import MORE_KEYS, Expired, LeaseGrant, Offer, Put, Reason, Rejected, pack_nameless
 from journal.rpc import methods
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.errors import Error, over_limit, translated
@@ -182,6 +182,10 @@ class Backend:
         self.edge.check_allowed(caller, methods.SUBMIT, None)
         self._check_lease_limits(offer)
         verdict = await self._offers.submit(offer, caller)
+        if isinstance(verdict, Rejected) and verdict.field == "FOLD_LEASE_KEYS_MAX":
+            # Only now, because members of earlier versions refuse this.
+            mutations = LeaseGrant(1, MORE_KEYS), *offer.mutations
+            verdict = await self._offers.submit(offer._replace(mutations=mutations), caller)
         if isinstance(verdict, Expired):
             raise Error.TIMED_OUT.failure()
         return verdict

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from journal.limits import KEY_BYTES_MAX
-from journal.offers import prefix_range
+from journal.offers import UINT64_MAX, prefix_range
 
 PREFIX: Final = b"etcd/"
 ALL: Final = prefix_range(PREFIX)
@@ -45,6 +45,11 @@ def covering_prefix(keys: Span) -> bytes:
 def outside(key: bytes) -> bytes:
     """Convert a journal key to the key that etcd's clients see."""
     return key[len(PREFIX) :]
+
+
+def unsigned(lease: int) -> int:
+    """Convert etcd's lease id, which may be negative, to the journal's. ``compares.signed`` reverts it."""
+    return lease & UINT64_MAX
 
 
 def lease_key(lease: int) -> bytes:

@@ -9,12 +9,13 @@ from random import SystemRandom
 from typing import Final
 
 from journal.errors import JournalError, LeaseNotFound, Unavailable
+from journal.intake.compares import signed
 from journal.limits import LEASE_ID_BITS, LEASE_TTL_MS_MAX
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, Put, Reason, prefix_range
 from journal.rpc import methods
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.backend import Backend
-from journal.rpc.etcd.errors import Error, invalid
+from journal.rpc.etcd.errors import Error
 from journal.rpc.etcd.plan import LABEL
 from journal.rpc.etcd.view import View
 from journal.rpc.pb import etcd_pb2 as pb
@@ -25,7 +26,6 @@ from journal.security.policy import Caller
 from journal.space.work import Steps
 
 TTL_S_MIN: Final = 2
-TTL_S_REFUSED_ABOVE: Final = 9_000_000_000
 UNKNOWN_LEASE_S: Final = 4.0
 """How long a keep-alive waits for this node to apply the lease's grant. Without a leader it fails sooner."""
 
@@ -42,17 +42,15 @@ class Leases:
     async def grant(self, request: pb.LeaseGrantRequest, caller: Caller) -> pb.LeaseGrantResponse:
         backend = self._backend
         backend.check_may_read(caller)
-        if request.TTL > TTL_S_REFUSED_ABOVE:
+        if request.TTL * 1000 > LEASE_TTL_MS_MAX:
             raise Error.TTL_TOO_LARGE.failure()
-        if request.ID < 0:
-            raise invalid(f"a lease id must not be negative, got {request.ID}")
-        began, ttl_s = self._edge.loop.time(), min(max(request.TTL, TTL_S_MIN), LEASE_TTL_MS_MAX // 1000)
+        began, ttl_s = self._edge.loop.time(), max(request.TTL, TTL_S_MIN)
         while True:
-            lease = request.ID or _RANDOM.getrandbits(LEASE_ID_BITS) | 1
+            lease = keys.unsigned(request.ID) or _RANDOM.getrandbits(LEASE_ID_BITS) | 1
             mutations = LeaseGrant(lease, ttl_s * 1000), Put(keys.lease_key(lease), b"", lease)
             verdict = await backend.commit(Offer(mutations, label=LABEL), caller)
             if isinstance(verdict, int):
-                response = pb.LeaseGrantResponse(ID=lease, TTL=ttl_s)
+                response = pb.LeaseGrantResponse(ID=signed(lease), TTL=ttl_s)
                 backend.sign(response.header, verdict)
                 return response
             if request.ID and verdict.reason is Reason.LEASE:
@@ -62,11 +60,10 @@ class Leases:
     async def revoke(self, request: pb.LeaseRevokeRequest, caller: Caller) -> pb.LeaseRevokeResponse:
         backend, began = self._backend, self._edge.loop.time()
         backend.check_may_read(caller)
-        while granted_at := await self._granted_at(request.ID):
-            expect = ((keys.lease_key(request.ID), granted_at),)
-            verdict = await backend.commit(
-                Offer((LeaseRevoke(request.ID),), expect=expect, label=LABEL), caller
-            )
+        lease = keys.unsigned(request.ID)
+        while granted_at := await self._granted_at(lease):
+            expect = ((keys.lease_key(lease), granted_at),)
+            verdict = await backend.commit(Offer((LeaseRevoke(lease),), expect=expect, label=LABEL), caller)
             if isinstance(verdict, int):
                 response = pb.LeaseRevokeResponse()
                 backend.sign(response.header, verdict)
@@ -90,7 +87,7 @@ class Leases:
                     renewal.exception()  # mark it as retrieved, since it may never be sent
                     reply(renewal, 1)
 
-            renewal = self._edge.loop.create_task(self._renew(request.ID, conversation.caller))
+            renewal = self._edge.loop.create_task(self._renew(keys.unsigned(request.ID), conversation.caller))
             renewal.add_done_callback(done)
             renewals.add(renewal)
 
@@ -104,8 +101,8 @@ class Leases:
                 renewal.cancel()
 
     async def _renew(self, lease: int, caller: Caller) -> pb.LeaseKeepAliveResponse:
-        node, response = self._backend.node, pb.LeaseKeepAliveResponse(ID=lease)
-        native = journal_pb2.LeaseKeepAliveRequest(lease=max(lease, 0))
+        node, response = self._backend.node, pb.LeaseKeepAliveResponse(ID=signed(lease))
+        native = journal_pb2.LeaseKeepAliveRequest(lease=lease)
         self._edge.check_allowed(caller, methods.LEASE_KEEP_ALIVE, native)
         try:
             # If a long fold delays this node, the client must switch nodes before its lease expires.
@@ -137,10 +134,10 @@ class Leases:
         backend.check_may_read(caller)
         view = await backend.current()
         backend.sign(response.header, view.revision)
-        if view.lease_granted_at(request.ID):
-            lease = view.space.leases[request.ID]
+        if view.lease_granted_at(number := keys.unsigned(request.ID)):
+            lease = view.space.leases[number]
             bound = sorted(key for key in lease.keys if key.startswith(keys.PREFIX)) if request.keys else []
-            response.TTL = await self._seconds(backend.node.lease_left, request.ID, otherwise=-1)
+            response.TTL = await self._seconds(backend.node.lease_left, number, otherwise=-1)
             if response.TTL >= 0:
                 response.grantedTTL = lease.ttl_ms // 1000
                 response.keys.extend(map(keys.outside, bound))
@@ -160,6 +157,6 @@ def _listed(view: View) -> Steps[pb.LeaseLeasesResponse]:
     for part in view.parts(prefix_range(keys.LEASES)):
         for key, record in part.rows:
             if key == keys.lease_key(record.lease):
-                response.leases.add(ID=record.lease)
+                response.leases.add(ID=signed(record.lease))
         yield part.work
     return response

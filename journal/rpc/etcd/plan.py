@@ -136,7 +136,7 @@ class Plan:
         return record
 
     def _put(self, request: pb.PutRequest) -> Put:
-        key, value, lease = keys.PREFIX + request.key, request.value, request.lease
+        key, value, lease = keys.PREFIX + request.key, request.value, keys.unsigned(request.lease)
         if request.ignore_value or request.ignore_lease:
             record = self._read(key)
             if record is None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+from journal.intake.compares import signed
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.errors import Error
 from journal.space import Record, Space
@@ -103,7 +104,8 @@ def size_of(key: bytes, record: Record) -> int:
 def fill(message: Any, key: bytes, record: Record) -> None:
     """Fill etcd's ``KeyValue`` message from a journal key and its record."""
     message.key = keys.outside(key)
-    message.create_revision, message.mod_revision, message.version, message.lease, message.value = record
+    message.create_revision, message.mod_revision, message.version, lease, message.value = record
+    message.lease = signed(lease)
 
 
 def add_all(messages: Any, rows: Iterable[Row]) -> None:
@@ -114,6 +116,6 @@ def add_all(messages: Any, rows: Iterable[Row]) -> None:
         message.key, message.create_revision, message.mod_revision = key[skip:], create, mod
         message.version = version
         if lease:
-            message.lease = lease
+            message.lease = signed(lease)
         if value:
             message.value = value

@@ -591,7 +591,7 @@ def set_remove_accepts_an_absent_member(patch: pytest.MonkeyPatch) -> None:
 
 @bug
 def put_accepts_an_unknown_lease(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Attempt, "_bind", lambda self, lease: None)
+    patch.setattr(Attempt, "_bind", lambda self, lease, _key: None)
 
 
 @bug

@@ -116,7 +116,7 @@ def test_help_imports_nothing_heavy() -> None:
         (["del", "p", "--prefix", "--expect", "3", "--endpoints", "a:1"], "cannot be combined with --prefix"),
         (["put", "k", "[1]", "--map", "--endpoints", "a:1"], "--map takes a JSON object"),
         (["put", "k", "{", "--map", "--endpoints", "a:1"], "VALUE: is not valid JSON"),
-        (["lease", "grant", "0.1", "--endpoints", "a:1"], "0.1 is not in the range 0.5<=x<=86400"),
+        (["lease", "grant", "0.1", "--endpoints", "a:1"], "0.1 is not in the range 0.5<=x<=9000000000"),
         (["lease", "grant", "nan", "--endpoints", "a:1"], "'nan' is not a number"),
         (["offer", "/no/such/file", "--endpoints", "a:1"], "cannot read /no/such/file: No such file"),
         (["up", "--nodes", "0"], "0 is not in the range"),

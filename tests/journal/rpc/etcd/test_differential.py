@@ -31,7 +31,7 @@ pytestmark = pytest.mark.system
 CALLS = 250
 KEYS = [b"\0", b"a", b"a\0", b"a/1", b"a/2", b"a0", b"b", b"b\xff", b"c", b"\xff", b"\xff\xff"]
 """At most 12 keys: Go's sort is stable only up to that length."""
-LEASES = [1, 2, 2**63 - 1]
+LEASES = [1, -2, 2**63 - 1, -(2**63)]
 REVISIONS = {"revision", "start_revision", "compact_revision", "create_revision", "mod_revision"}
 REVISIONS |= {f"{bound}_{field}_revision" for bound in ("min", "max") for field in ("mod", "create")}
 FAR = 10**9
@@ -87,7 +87,7 @@ class Pair:
                 response.TTL = min(response.TTL, 1)
                 response.keys.sort()
         if isinstance(theirs, pb.LeaseLeasesResponse):
-            theirs.leases.sort(key=lambda lease: lease.ID)
+            theirs.leases.sort(key=lambda lease: lease.ID % 2**64)
         assert rewritten(ours, self.to_theirs) == rewritten(theirs, int), request
         return theirs
 
@@ -184,7 +184,9 @@ class Calls:
 
     def lease(self):
         lease = self.rng.choice(LEASES)
-        grant = pb.LeaseGrantRequest(ID=lease, TTL=self.rng.choice([3600, 7200, 7200, 9_000_000_001]))
+        grant = pb.LeaseGrantRequest(
+            ID=lease, TTL=self.rng.choice([3600, 31 * 86_400, 9_000_000_000, 9_000_000_001])
+        )
         others = [
             pb.LeaseRevokeRequest(ID=lease),
             pb.LeaseKeepAliveRequest(ID=lease),

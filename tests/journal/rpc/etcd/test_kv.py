@@ -100,9 +100,8 @@ def test_etcd_clients_cannot_use_the_lease_capacity_reserved_for_native_clients(
 
 
 @on_a_node
-def test_lease_ttl_is_clamped_and_negative_ids_are_refused(node):
-    assert [node.etcd(pb.LeaseGrantRequest(TTL=ttl)).TTL for ttl in (-5, 1, 10**6)] == [2, 2, 86_400]
-    assert node.etcd.outcome(pb.LeaseGrantRequest(ID=-1, TTL=5))[0] == "INVALID_ARGUMENT"
+def test_no_lease_is_shorter_than_asked_for(node):
+    assert [node.etcd(pb.LeaseGrantRequest(TTL=ttl)).TTL for ttl in (-5, 1, 10**7)] == [2, 2, 10**7]
     assert node.etcd(pb.LeaseKeepAliveRequest(ID=-1)).TTL == 0
     assert node.etcd.outcome(pb.PutRequest(key=b"a", lease=-1)) == NO_LEASE
 

@@ -515,12 +515,6 @@ BAD_REQUESTS: list[tuple[str, Method, Message, str]] = [
     ("client", methods.OUTCOME, pb.OutcomeRequest(client=bytes(65)), "client: 65 bytes"),
     ("sequence", methods.OUTCOME, pb.OutcomeRequest(client=b"c", sequence=BIG), "sequence: "),
     ("ttl", methods.LEASE_GRANT, pb.LeaseGrantRequest(ttl_ms=1), "offers[0].mutations[0].ttl_ms: "),
-    (
-        "lease",
-        methods.LEASE_GRANT,
-        pb.LeaseGrantRequest(ttl_ms=1000, lease=BIG),
-        "offers[0].mutations[0].lease: ",
-    ),
     ("member", methods.TRANSFER_LEADERSHIP, admin_pb2.TransferLeadershipRequest(to=9), "to: node 9"),
 ]
 

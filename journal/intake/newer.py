@@ -1,0 +1,50 @@
+"""Offers that only members of version 1.1 and later accept. PURE.
+
+They grant a lease of over a day or with a 64-bit id, or raise the limit on a lease's keys (``MORE_KEYS``).
+The validation of earlier versions refuses them (``entry_check``), so no node folds one differently. But such
+a member would stop following, so the leader admits them only if it knows that there is none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from journal.errors import OfferInvalid
+from journal.limits import FOLD_LEASE_KEYS_MAX
+from journal.offers import INT64_MAX, LEASE_GRANT, MORE_KEYS, RawBatch
+from journal.space.leases import Lease
+
+_DAY_MS: Final = 24 * 3600 * 1000
+
+WHY: Final = (
+    f"a lease of over 24 hours, with a negative (64-bit) id or with {FOLD_LEASE_KEYS_MAX} keys or more needs "
+    "version 1.1 on every member: upgrade the members, and start any that is down"
+)
+
+
+def is_newer(batch: RawBatch) -> bool:
+    return (
+        batch.work > len(batch.offers)
+        and any(  # otherwise they are all plain puts
+            mutation[0] == LEASE_GRANT and (mutation[2] == MORE_KEYS or _is_newer_grant(*mutation[1:]))
+            for offer in batch.offers
+            for mutation in offer[6]
+        )
+    )
+
+
+def was_admitted(leases: Mapping[int, Lease]) -> bool:
+    """Return whether a lease shows that such an offer was admitted before, so all members were upgraded."""
+    return any(
+        _is_newer_grant(number, lease.ttl_ms) or len(lease.keys) > FOLD_LEASE_KEYS_MAX
+        for number, lease in leases.items()
+    )
+
+
+def _is_newer_grant(lease: int, ttl_ms: int) -> bool:
+    return lease > INT64_MAX or ttl_ms > _DAY_MS
+
+
+def refusal() -> OfferInvalid:
+    return OfferInvalid("offers.lease", WHY)

@@ -1,0 +1,70 @@
+"""Leases beyond the limits of version 1.0: their keys, and the members that would refuse them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from journal.errors import OfferInvalid
+from journal.limits import FOLD_LEASE_KEYS_MAX
+from journal.offers import MORE_KEYS, LeaseGrant, Offer, Put
+from journal.paxos.core import Paxos
+from journal.rpc.etcd.errors import translated
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.space import attempt
+from tests.journal.node.cluster import running, submit
+from tests.journal.rpc.etcd.harness import on_a_node
+from tests.support.journal.etcd import txn
+
+NEWER = [LeaseGrant(5, 86_400_001), LeaseGrant(2**63, 60_000), LeaseGrant(1, MORE_KEYS)]
+
+
+@on_a_node
+def test_more_keys_than_a_native_lease_holds_end_at_one_revision(node):
+    etcd, count = node.etcd, FOLD_LEASE_KEYS_MAX + 200
+    etcd(pb.LeaseGrantRequest(ID=-7, TTL=600))
+    for first in range(0, count, 100):
+        etcd(txn(success=[pb.PutRequest(key=b"%05d" % (first + more), lease=-7) for more in range(100)]))
+    assert len(etcd(pb.LeaseTimeToLiveRequest(ID=-7, keys=True)).keys) == count
+    assert node.offer(Put(b"native", b"", 2**64 - 7)).field == "FOLD_LEASE_KEYS_MAX"
+    revision = etcd(pb.LeaseRevokeRequest(ID=-7)).header.revision
+    assert len(etcd.items(revision=revision - 1)) == count
+    assert etcd.items(revision=revision) == {}
+
+
+@pytest.mark.parametrize(("size", "fit"), [(1, 5), (3_000, 2)])
+@on_a_node
+def test_a_lease_is_limited_by_the_number_and_the_length_of_its_keys(node, monkeypatch, size, fit):
+    monkeypatch.setattr(attempt, "FOLD_LEASE_KEYS_MAX", 2)
+    monkeypatch.setattr(attempt, "FOLD_LEASE_MORE_KEYS_MAX", 6)
+    node.etcd(pb.LeaseGrantRequest(ID=7, TTL=600))
+    for number in range(fit):
+        node.etcd.put(b"%d" % number * size, lease=7)
+    last = pb.PutRequest(key=b"z" * size, lease=7)
+    assert "FOLD_LEASE_MORE_KEYS_MAX" in node.etcd.outcome(last)[1]
+    node.etcd(pb.DeleteRangeRequest(key=b"0" * size))
+    node.etcd(last)
+
+
+async def test_newer_leases_wait_for_all_members_but_not_again_after_a_failover(autojump_clock, monkeypatch):
+    def hear(self, sender, reply):
+        original(self, sender, replace(reply, knows_rewrites=sender != old))
+
+    original, old = Paxos.on_heartbeat_reply, None
+    monkeypatch.setattr(Paxos, "on_heartbeat_reply", hear)
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        old = max(leader._core.peers_progress)
+        await cluster.until(lambda: not leader._are_all_upgraded())
+        for grant in NEWER:
+            with pytest.raises(OfferInvalid) as refusal:
+                await submit(leader, Offer((grant,)))
+            assert "needs version 1.1 on every member" in translated(refusal.value).text
+        assert await submit(leader, Offer((LeaseGrant(2**63 - 1, 86_400_000),))) == [leader.space.revision]
+        old = None
+        await cluster.until(leader._are_all_upgraded)
+        assert await submit(leader, Offer((NEWER[0],))) == [leader.space.revision]
+        await cluster.kill(leader.config.node)
+        successor = await cluster.leader()
+        assert await submit(successor, Offer((NEWER[1],))) == [successor.space.revision]
