@@ -47,7 +47,7 @@ _LEVELS = {
 }
 
 
-def _cluster_metadata(cluster: str | None) -> tuple[tuple[str, str], ...]:
+def cluster_metadata(cluster: str | None) -> tuple[tuple[str, str], ...]:
     """Return the request metadata that names the expected cluster id or history id."""
     if cluster is None:
         return ()
@@ -60,7 +60,7 @@ def statuses(
     """Return each endpoint's status or error message. ``access``: the TLS settings; None means plaintext."""
     from journal.rpc.client.replies import status_of
 
-    metadata = _cluster_metadata(cluster)
+    metadata = cluster_metadata(cluster)
     answers: dict[str, NodeStatus | str] = {}
 
     def status(endpoint: str) -> None:
@@ -98,7 +98,7 @@ class Once:
         from random import sample  # `synod status` needs only ``statuses``
 
         self._endpoints = sample(endpoints, len(endpoints))
-        self._metadata = _cluster_metadata(cluster)
+        self._metadata = cluster_metadata(cluster)
         self._timeout_s = timeout_s
 
     def get_many(

@@ -79,6 +79,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "compact": ("admin", "Delete old history."),
         "retention": ("retention", "Show or change how much history is kept."),
         "snapshot": ("snapshot", "Back up and restore the journal."),
+        "copy-etcd": ("copy_etcd", "Copy the keys and leases of a running etcd, and verify the copy."),
         "verify": ("snapshot", "Check snapshots and data directories for corruption."),
     },
     "Security": {

@@ -9,22 +9,19 @@ mapped to the journal revision with the same change: requests are translated one
 from __future__ import annotations
 
 import os
-import subprocess
 from bisect import bisect_right
 from contextlib import ExitStack
 from itertools import cycle
 from random import Random
 
-import grpc
 import pytest
 
 from journal import sync
 from journal.rpc.pb import etcd_pb2 as pb
 from synod.local import LocalCluster
-from synod.local.state import free_ports
 from tests.harness.sets import in_ci
 from tests.support.journal.etcd import Client, txn
-from tests.support.waiting import until
+from tests.support.journal.real_etcd import running_etcd
 
 pytestmark = pytest.mark.system
 
@@ -218,20 +215,12 @@ class Calls:
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory):
     folder = tmp_path_factory.mktemp("differential")
-    client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-    command = ["etcd", f"--data-dir={folder / 'etcd'}", f"--initial-cluster=default={peer}"]
-    command += [f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
-    command += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
     with ExitStack() as stack:
-        log = stack.enter_context((folder / "etcd.log").open("w"))
-        process = stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log))
-        stack.callback(process.kill)
+        etcd = stack.enter_context(Client(stack.enter_context(running_etcd(folder))))
         cluster = LocalCluster.create(folder / "synod", nodes=3)
         stack.callback(cluster.kill_all)
         cluster.start()
         cluster.wait_ready(60.0)
-        etcd = stack.enter_context(Client(client.removeprefix("http://")))
-        until(lambda: etcd(pb.RangeRequest(key=b"a")), ignoring=(grpc.RpcError,))
         nodes = [stack.enter_context(Client(endpoint)) for endpoint in cluster.endpoints]
         yield Pair(etcd, nodes, stack.enter_context(sync.connect(cluster.endpoints)))
 

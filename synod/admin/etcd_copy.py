@@ -1,0 +1,211 @@
+"""Copying keys and leases from one server of etcd's API to another, and verifying the copy.
+
+The source is read at one revision, beside the destination, and only the differences are written. So a copy
+can be repeated or interrupted, and holds just the leased keys in memory.
+
+Leased keys come last, in the order of their creation, because that order decides who holds a lock. Their
+leases are renewed until the copy is verified.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from hashlib import sha256
+from itertools import groupby
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+import msgpack
+
+from journal.errors import JournalError
+from journal.offers import prefix_range
+from journal.rpc.client.etcd import EtcdClient, EtcdFailed
+from journal.rpc.pb import etcd_pb2 as pb
+
+BATCH_OPERATIONS, BATCH_BYTES = 128, 512 * 1024
+"""The size of a Txn, within etcd's default limits."""
+RENEWALS_PER_TTL: Final = 3
+RENEWAL_CHECK_S: Final = 0.2
+
+
+class CopyFailed(JournalError):
+    """The destination cannot be made equal to the source."""
+
+
+class CopyDiffers(CopyFailed):
+    """Another client has written to the destination."""
+
+
+class State(NamedTuple):
+    """Enough of a range to tell later whether a client has written to it. Leases may end meanwhile."""
+
+    revision: int
+    unleased_keys: int
+
+
+class Copied(NamedTuple):
+    revision: int
+    """The source's revision that was copied."""
+    keys: int
+    leases: int
+    written: int
+    deleted: int
+    is_current: bool
+    """False if the source's range has changed since ``revision``."""
+    destination: State
+
+
+@dataclass
+class _Contents:
+    """A summary of the keys, values and leases of a range, which are added in key order."""
+
+    unleased_keys: int = 0
+    digest: bytes = b""
+    leased: list[pb.KeyValue] = field(default_factory=list)
+
+    def adding(self, records: Iterable[pb.KeyValue]) -> Iterator[pb.KeyValue]:
+        """Add ``records``, and yield those without a lease."""
+        for record in records:
+            if record.lease:
+                self.leased.append(pb.KeyValue.FromString(record.SerializeToString()))  # frees its page
+            else:
+                self.unleased_keys += 1
+                self.digest = sha256(msgpack.packb([self.digest, record.key, record.value])).digest()
+                yield record
+
+    def comparable(self) -> tuple[bytes, list[tuple[bytes, bytes, int]]]:
+        by_age = sorted(self.leased, key=attrgetter("create_revision"))
+        return self.digest, [(record.key, record.value, record.lease) for record in by_age]
+
+
+def bounds(prefix: bytes) -> tuple[bytes, bytes]:
+    """Return the ``key`` and ``range_end`` of all keys with ``prefix``."""
+    return prefix or b"\0", (prefix and prefix_range(prefix)[1]) or b"\0"
+
+
+def header_of(server: EtcdClient, prefix: bytes) -> pb.ResponseHeader:
+    return server.range(pb.RangeRequest(key=bounds(prefix)[0], count_only=True)).header
+
+
+def is_unchanged(server: EtcdClient, prefix: bytes, earlier: State) -> bool:
+    """Return whether no client has written under ``prefix`` since the state was ``earlier``."""
+    unleased_keys = 0
+    for record in server.records(*bounds(prefix), header_of(server, prefix).revision, keys_only=True):
+        if record.mod_revision > earlier.revision:
+            return False
+        unleased_keys += not record.lease
+    return unleased_keys == earlier.unleased_keys
+
+
+def differences(wanted: Iterator[pb.KeyValue], present: Iterator[pb.KeyValue]) -> Iterator[pb.RequestOp]:
+    """Yield the operations that turn ``present`` into ``wanted``, which has no leases. Both are sorted."""
+    old = next(present, None)
+    for new in wanted:
+        while old is not None and old.key < new.key:
+            yield pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=old.key))
+            old = next(present, None)
+        if old is None or (old.key, old.value, old.lease) != (new.key, new.value, 0):
+            yield _put(new)
+        if old is not None and old.key == new.key:
+            old = next(present, None)
+    while old is not None:
+        yield pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=old.key))
+        old = next(present, None)
+
+
+def copy(source: EtcdClient, destination: EtcdClient, prefix: bytes, tell: Callable[[str], None]) -> Copied:
+    """Make the keys under ``prefix`` at ``destination`` equal to those at ``source``, and verify that.
+    ``tell`` gets the progress. Raises ``CopyFailed`` or ``EtcdFailed``."""
+    start, end = bounds(prefix)
+    revision, wanted = header_of(source, prefix).revision, _Contents()
+    present = destination.records(start, end, header_of(destination, prefix).revision)
+    written = deleted = 0
+    for batch in _batches(differences(wanted.adding(source.records(start, end, revision)), present)):
+        _write(destination, batch)
+        puts = sum(operation.HasField("request_put") for operation in batch)
+        written, deleted = written + puts, deleted + len(batch) - puts
+        tell(f"{wanted.unleased_keys:,} keys")
+
+    leases = {record.lease for record in wanted.leased}.union(() if prefix else source.leases())
+    ttls = {lease: ttl_s for lease in sorted(leases) if (ttl_s := source.granted_s(lease)) > 0}
+    wanted.leased = [record for record in wanted.leased if record.lease in ttls]  # the others have just ended
+    with _granted(destination, ttls):
+        by_age = sorted(wanted.leased, key=attrgetter("create_revision"))
+        for _revision, created_together in groupby(by_age, attrgetter("create_revision")):
+            for batch in _batches(map(_put, created_together)):
+                _write(destination, batch)
+        tell("verifying")
+        verified, actual = header_of(destination, prefix).revision, _Contents()
+        for _record in actual.adding(destination.records(start, end, verified)):
+            pass
+        if actual.comparable() != wanted.comparable():
+            raise CopyDiffers(
+                f"the copy differs from {source.name}: a client is writing to {destination.name}"
+            )
+        is_current = is_unchanged(source, prefix, State(revision, wanted.unleased_keys))
+    keys, state = wanted.unleased_keys + len(by_age), State(verified, wanted.unleased_keys)
+    return Copied(revision, keys, len(ttls), written + len(by_age), deleted, is_current, state)
+
+
+def _put(record: pb.KeyValue) -> pb.RequestOp:
+    return pb.RequestOp(request_put=pb.PutRequest(key=record.key, value=record.value, lease=record.lease))
+
+
+def _batches(operations: Iterable[pb.RequestOp]) -> Iterator[list[pb.RequestOp]]:
+    batch: list[pb.RequestOp] = []
+    size = 0
+    for operation in operations:
+        if batch and (len(batch) == BATCH_OPERATIONS or size + operation.ByteSize() > BATCH_BYTES):
+            yield batch
+            batch, size = [], 0
+        batch.append(operation)
+        size += operation.ByteSize()
+    if batch:
+        yield batch
+
+
+def _write(destination: EtcdClient, batch: list[pb.RequestOp]) -> None:
+    """Write ``batch``. If it is refused, write its operations one by one, to name the key at fault."""
+    try:
+        destination.write(batch)
+    except EtcdFailed as error:
+        if not error.is_invalid:
+            raise
+        if len(batch) == 1:
+            key = batch[0].request_put.key or batch[0].request_delete_range.key
+            raise CopyFailed(f"{destination.name} refuses the key {key[:200]!r}: {error.reason}") from None
+        for operation in batch:
+            _write(destination, [operation])
+
+
+@contextmanager
+def _granted(destination: EtcdClient, ttls: dict[int, int]) -> Iterator[None]:
+    """Grant the leases of ``ttls``, and keep them alive. On exit each has its whole TTL left."""
+    due: dict[int, float] = {}
+    stop = threading.Event()
+
+    def renew() -> None:
+        while not stop.wait(RENEWAL_CHECK_S):
+            now = time.monotonic()
+            if leases := [lease for lease, due_at in due.copy().items() if due_at <= now]:
+                with suppress(EtcdFailed):  # it is tried again; a lease that ends is noticed below
+                    destination.renew(leases)
+                    due.update({lease: now + ttls[lease] / RENEWALS_PER_TTL for lease in leases})
+
+    renewer = threading.Thread(target=renew, daemon=True)
+    renewer.start()
+    try:
+        for lease, ttl_s in ttls.items():
+            if (granted_s := destination.grant(lease, ttl_s)) < ttl_s:
+                raise CopyFailed(f"lease {lease:x} lasts {granted_s} s at {destination.name}, not {ttl_s} s")
+            due[lease] = time.monotonic() + ttl_s / RENEWALS_PER_TTL
+        yield
+        if ttls and not all(destination.renew(ttls)):
+            raise CopyFailed(f"a lease has ended at {destination.name} during the copy")
+    finally:
+        stop.set()
+        renewer.join()

@@ -1,0 +1,159 @@
+"""``synod copy-etcd``: moving etcd's keys and leases into the journal, and back."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from pathlib import Path
+
+import click
+
+from journal.errors import JournalError
+from journal.offers import Delete, Offer, Put
+from journal.once import cluster_metadata
+from journal.rpc.client.etcd import EtcdClient, EtcdFailed, etcd_channel, node_channel
+from synod.admin import etcd_copy
+from synod.cli.common import Target, once, read_input, target_options
+from synod.cli.failures import CommandFailed, misuse, rejected, unavailable
+from synod.cli.options import FILE, examples, key_bytes, option, parse_address
+from synod.cli.output import emit, progress, warn
+
+MARKS = b"synod/etcd/copied/"
+"""For each destination and prefix: its ``etcd_copy.State`` after the last copy, or nothing during one."""
+PASSWORD_VARIABLE = "ETCDCTL_PASSWORD"
+PREFIX_BYTES_MAX = 1_024
+
+
+@click.command(
+    "copy-etcd",
+    epilog=examples(
+        "synod copy-etcd 10.0.0.5:2379                      all keys and leases",
+        "synod copy-etcd https://10.0.0.5:2379 --cacert ca.crt --cert me.crt --key me.key",
+        "synod copy-etcd 10.0.0.5:2379 --back --replace     from Synod to etcd",
+    ),
+)
+@target_options
+@click.argument("urls")
+@option("--prefix", default="", help="Copy only the keys with this prefix, and their leases.")
+@option("--back", is_flag=True, help="Copy from Synod to etcd.")
+@option("--replace", is_flag=True, help="Also overwrite or delete keys that no earlier copy wrote.")
+@option("--cacert", type=FILE, help="The CA of etcd's certificate.  [default: the system's]")
+@option("--cert", type=FILE, help="A client certificate for etcd.")
+@option("--key", type=FILE, help="The key of that certificate.")
+@option("--user", help=f"A user of etcd. Its password is read from {PASSWORD_VARIABLE}.")
+def copy_etcd(
+    target: Target,
+    urls: str,
+    prefix: str,
+    back: bool,
+    replace: bool,
+    cacert: Path | None,
+    cert: Path | None,
+    key: Path | None,
+    user: str | None,
+) -> None:
+    """Copy the keys and leases of a running etcd, and verify the copy.
+
+    URLS are etcd's client addresses, separated by commas. A repeated copy writes only the differences, and
+    deletes the keys that are gone. See docs/guides/from-etcd.md.
+    """
+    if len(key_bytes(prefix)) > PREFIX_BYTES_MAX:
+        raise misuse(f"--prefix is longer than {PREFIX_BYTES_MAX} bytes")
+    login = _login(user)
+    channels = [etcd_channel(*_member(url, cacert, cert, key)) for url in urls.split(",")]
+    access, metadata = target.access(), cluster_metadata(target.cluster)
+    nodes = [node_channel(endpoint, access) for endpoint in target.endpoints]
+    with (
+        closing(EtcdClient("etcd", channels, target.timeout_s, login=login)) as etcd,
+        closing(EtcdClient("Synod", nodes, target.timeout_s, metadata=metadata)) as synod,
+    ):
+        source, destination = (synod, etcd) if back else (etcd, synod)
+        try:
+            copied = _copy(target, source, destination, key_bytes(prefix), replace=replace)
+        except EtcdFailed as error:
+            if error.is_temporary:
+                raise unavailable(
+                    str(error), "Check the address and the certificates, and run it again."
+                ) from None
+            hint = "Run it again: it goes on where it stopped." if "compacted" in error.reason else ""
+            raise CommandFailed(str(error), hint=hint) from None
+    facts = copied._asdict()
+    del facts["destination"]
+    emit(
+        target.as_json,
+        facts,
+        f"verified {copied.keys:,} keys and {copied.leases:,} leases of {source.name}'s revision"
+        f" {copied.revision}: {copied.written:,} keys written, {copied.deleted:,} deleted",
+    )
+    if not copied.is_current:
+        warn(f"{source.name} has changed since. Before you switch, stop its clients and run this again.")
+
+
+def _copy(
+    target: Target, source: EtcdClient, destination: EtcdClient, prefix: bytes, *, replace: bool
+) -> etcd_copy.Copied:
+    """Copy, unless that would destroy what the destination's own clients have written."""
+    cluster = etcd_copy.header_of(destination, prefix).cluster_id
+    source_cluster = etcd_copy.header_of(source, prefix).cluster_id
+    if cluster == source_cluster:
+        raise misuse("URLS are addresses of this Synod cluster, not of etcd")
+    journal, mark = once(target), b"%b%016x/%016x/%b" % (MARKS, source_cluster, cluster, prefix)
+
+    def note(mutation: Put | Delete) -> None:
+        if not isinstance(verdict := journal.offer(Offer((mutation,), label="copy-etcd")), int):
+            raise verdict if isinstance(verdict, JournalError) else rejected(f"{mark!r}: {verdict}")
+
+    (record,) = journal.get_many([mark]).records
+    if not replace and (record is None or record.value):
+        earlier = etcd_copy.State(*map(int, record.value.split())) if record else etcd_copy.State(0, 0)
+        if not etcd_copy.is_unchanged(destination, prefix, earlier):
+            what = "has been written to since the last copy" if record else "already has keys"
+            raise rejected(
+                f"{destination.name} {what}, which this would overwrite or delete",
+                "Narrow the copy with --prefix, or give --replace.",
+            )
+    note(Put(mark, b""))
+    with progress(f"copying from {source.name} to {destination.name}", quiet=target.as_json) as tell:
+        try:
+            copied = etcd_copy.copy(source, destination, prefix, tell)
+        except etcd_copy.CopyDiffers:
+            note(Delete(mark))
+            raise
+    note(Put(mark, b"%d %d" % copied.destination))
+    return copied
+
+
+def _login(user: str | None) -> tuple[bytes, bytes] | None:
+    if user is None:
+        return None
+    if PASSWORD_VARIABLE not in os.environ:
+        raise misuse(f"--user needs a password in {PASSWORD_VARIABLE}")
+    return os.fsencode(user), os.fsencode(os.environ[PASSWORD_VARIABLE])
+
+
+def _member(
+    url: str, cacert: Path | None, cert: Path | None, key: Path | None
+) -> tuple[str, list[bytes | None] | None]:
+    """Return the arguments of ``etcd_channel``."""
+    scheme, _, address = url.strip().rpartition("://")
+    if scheme.lower() not in ("", "http", "https"):
+        raise misuse(f"{url!r} must begin with http:// or https://, or be a host:port")
+    if (cert is None) != (key is None):
+        raise misuse("--cert and --key go together")
+    if scheme.lower() == "http" and (cacert or cert):
+        raise misuse(f"{url!r} is plaintext, but a certificate was given: use https://")
+    try:
+        address = parse_address(address.rstrip("/"))
+    except click.BadParameter as error:
+        raise misuse(f"URLS: {error.message}") from None
+    has_tls = scheme.lower() == "https" or cacert or cert
+    return address, [*map(_pem, (cacert, key, cert))] if has_tls else None
+
+
+def _pem(file: Path | None) -> bytes | None:
+    if file is None:
+        return None
+    content, name = read_input(str(file))
+    if b"-----BEGIN " not in content:
+        raise misuse(f"{name} is not a PEM file")
+    return content[content.index(b"-----BEGIN ") :]

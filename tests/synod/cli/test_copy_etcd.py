@@ -1,0 +1,203 @@
+"""``synod copy-etcd``, between a real etcd and real nodes."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+
+import pytest
+
+from journal.rpc.client.etcd import EtcdClient
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.security.credentials import OWN, TRUSTED
+from scripts.bench.tls import self_signed
+from synod.admin import etcd_copy
+from synod.local import LocalCluster
+from tests.support.journal.etcd import Client, txn
+from tests.support.journal.real_etcd import running_etcd
+from tests.support.journal.tcp import closed_port
+from tests.support.waiting import until
+from tests.synod.cli.conftest import ALONE, READY_S
+
+pytestmark = pytest.mark.system
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("copy")
+    cluster = LocalCluster.create(folder / "synod", nodes=1, node_args=ALONE)
+    cluster.start()
+    try:
+        with running_etcd(folder) as address, Client(address) as etcd, Client(cluster.endpoint(1)) as node:
+            cluster.wait_ready(READY_S)
+            yield address, etcd, node, cluster
+    finally:
+        cluster.kill_all()
+
+
+@pytest.fixture
+def sides(servers, synod):
+    """The command, a client of etcd and one of Synod. Both are empty."""
+    address, etcd, node, cluster = servers
+
+    def copy(*arguments, urls=address):
+        return synod("copy-etcd", urls, "--dir", str(cluster.folder), *arguments)
+
+    for server in (etcd, node):
+        server(pb.DeleteRangeRequest(key=b"\0", range_end=b"\0"))
+        for lease in server(pb.LeaseLeasesRequest()).leases:
+            server.outcome(pb.LeaseRevokeRequest(ID=lease.ID))
+    assert copy("--replace").code == 0
+    return copy, etcd, node
+
+
+def contents(server):
+    records = server(pb.RangeRequest(key=b"\0", range_end=b"\0")).kvs
+    return [(record.key, record.value, record.lease) for record in records]
+
+
+def line(server):
+    request = pb.RangeRequest(key=b"lock/", range_end=b"lock0", sort_target="CREATE", sort_order="ASCEND")
+    return [record.key for record in server(request).kvs]
+
+
+def test_keys_leases_and_the_order_of_a_lock_are_copied_and_then_only_differences(sides):
+    copy, etcd, node = sides
+    for first in range(0, 300, 100):
+        etcd(txn(success=[pb.PutRequest(key=b"k%03d" % number) for number in range(first, first + 100)]))
+    for key, value in ((b"\0", b"lowest"), (b"\xff\xff", b"\xff"), (b"large", bytes(1_400_000))):
+        etcd.put(key, value)
+    for lease in (9, 3, 7, 5):
+        etcd(pb.LeaseGrantRequest(ID=lease, TTL=600 + lease))
+    for lease in (9, 3, 7):
+        etcd.put(b"lock/%d" % lease, lease=lease)
+    facts = copy("--json").json
+    assert (facts["keys"], facts["leases"], facts["written"], facts["is_current"]) == (306, 4, 306, True)
+    assert contents(node) == contents(etcd) and line(node) == [b"lock/9", b"lock/3", b"lock/7"]
+    assert node(pb.LeaseTimeToLiveRequest(ID=5)).grantedTTL == 605
+
+    etcd(pb.DeleteRangeRequest(key=b"k100", range_end=b"k110"))
+    etcd(pb.DeleteRangeRequest(key=b"lock/9"))
+    etcd.put(b"lock/9", lease=9)
+    etcd.put(b"k000", b"changed")
+    etcd.put(b"k001", b"", lease=5)
+    done = copy()
+    assert (done.code, done.out.partition(": ")[2]) == (0, "5 keys written, 14 deleted\n")
+    assert contents(node) == contents(etcd) and line(node) == [b"lock/3", b"lock/7", b"lock/9"]
+
+
+@pytest.mark.parametrize("write", [pb.PutRequest(key=b"a", value=b"new"), pb.DeleteRangeRequest(key=b"a")])
+def test_writes_after_the_switch_are_kept_unless_replaced_and_can_be_copied_back(sides, write):
+    copy, etcd, node = sides
+    etcd.put(b"a")
+    assert copy().code == 0
+    node(write)
+    switched = contents(node)
+    done = copy()
+    assert done.code == 2 and "--replace" in done.err and contents(node) == switched
+    assert copy("--back").code == 2
+    assert copy("--back", "--replace").code == 0 and contents(etcd) == switched
+
+
+def test_prefix_leaves_other_keys_and_leases_alone(sides):
+    copy, etcd, node = sides
+    etcd(pb.LeaseGrantRequest(ID=1, TTL=600))
+    etcd.put(b"theirs", lease=1)
+    etcd.put(b"app/a")
+    node.put(b"ours")
+    assert copy().code == 2 and copy("--prefix", "app/").code == 0
+    assert set(node.items()) == {b"app/a", b"ours"} and not node(pb.LeaseLeasesRequest()).leases
+
+
+@pytest.mark.parametrize("side", ["source", "destination"])
+def test_write_during_the_copy_is_reported(sides, monkeypatch, side):
+    copy, etcd, node = sides
+    write = EtcdClient.write
+
+    def disturbed(self, operations):
+        write(self, operations)
+        (etcd if side == "source" else node).put(b"a", b"meanwhile")
+
+    etcd.put(b"a")
+    with monkeypatch.context() as patch:
+        patch.setattr(EtcdClient, "write", disturbed)
+        done = copy()
+    if side == "source":
+        assert done.code == 0 and "etcd has changed since" in done.err
+    else:
+        assert done.code == 1 and "the copy differs" in done.err and copy().code == 2
+
+
+def test_refused_key_is_named_and_the_copy_goes_on_without_it(sides):
+    copy, etcd, node = sides
+    etcd.put(b"a")
+    etcd.put(long_key := b"long" * 2_000)
+    done = copy()
+    assert done.code == 1 and "Synod refuses the key b'longlong" in done.err
+    etcd(pb.DeleteRangeRequest(key=long_key))
+    assert copy().code == 0 and contents(node) == contents(etcd)
+
+
+def test_leases_are_renewed_while_the_copy_goes_on(sides, monkeypatch):
+    copy, etcd, _node = sides
+    etcd(pb.LeaseGrantRequest(ID=1, TTL=600))
+    renewals, renew, is_unchanged = [], EtcdClient.renew, etcd_copy.is_unchanged
+    monkeypatch.setattr(etcd_copy, "RENEWALS_PER_TTL", 10**6)
+    monkeypatch.setattr(EtcdClient, "renew", lambda self, ids: renewals.append(ids) or renew(self, ids))
+    monkeypatch.setattr(
+        etcd_copy, "is_unchanged", lambda *given: until(lambda: renewals) and is_unchanged(*given)
+    )
+    assert copy("--replace").code == 0 and renewals[0] == [1]
+
+
+def test_member_that_is_down_is_passed_over_and_bad_addresses_are_refused(sides, servers, tmp_path):
+    copy, (address, _etcd, _node, cluster) = sides[0], servers
+    with closed_port() as port:
+        assert copy(urls=f"127.0.0.1:{port}, HTTP://{address}/").code == 0
+        assert copy("--timeout", "0.3", urls=f"127.0.0.1:{port}").code == 3
+    (tmp_path / "ca").write_text("text")
+    for urls, arguments, error in (
+        (cluster.endpoint(1), (), "this Synod cluster"),
+        ("unix://socket", (), "must begin with"),
+        ("", (), "URLS"),
+        (address, ("--cacert", str(tmp_path / "ca")), "is not a PEM file"),
+        (address, ("--cert", "file"), "go together"),
+        (address, ("--user", "root"), "ETCDCTL_PASSWORD"),
+    ):
+        done = copy(*arguments, urls=urls)
+        assert done.code == 64 and error in done.err, done
+
+
+def test_etcd_with_certificates_and_a_password_is_copied(sides, tmp_path, monkeypatch):
+    copy, _etcd, node = sides
+    identity = self_signed(tmp_path / "identity")
+    files = [f"--cacert={identity / TRUSTED}", f"--cert={identity / OWN}", f"--key={identity / OWN}"]
+    with running_etcd(tmp_path, identity) as address:
+        for command in ("put a secret", "user add root:word", "auth enable"):
+            etcdctl = ["etcdctl", f"--endpoints=https://{address}", *files, *command.split()]
+            subprocess.run(etcdctl, check=True, capture_output=True)
+        monkeypatch.setenv("ETCDCTL_PASSWORD", "wrong")
+        assert "authentication failed" in copy(*files, "--user=root", urls=address).err
+        monkeypatch.setenv("ETCDCTL_PASSWORD", "word")
+        assert copy(*files, "--user=root", urls=address).code == 0
+    assert node.items() == {b"a": b"secret"}
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_differences_turn_one_range_into_another_with_no_needless_write(seed):
+    rng = random.Random(seed)
+    wanted, present = (
+        {b"%d" % key: (rng.choice((b"a", b"b")), rng.choice(leases)) for key in rng.sample(range(9), 5)}
+        for leases in ((0,), (0, 0, 1))
+    )
+    ranges = [
+        iter([pb.KeyValue(key=key, value=value, lease=lease) for key, (value, lease) in sorted(side.items())])
+        for side in (wanted, present)
+    ]
+    for operation in etcd_copy.differences(*ranges):
+        if put := operation.request_put.key:
+            assert present.get(put) != wanted[put]
+            present[put] = operation.request_put.value, 0
+        else:
+            del present[operation.request_delete_range.key]
+    assert present == wanted
