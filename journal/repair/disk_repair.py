@@ -151,7 +151,7 @@ class DiskRepair:
             )
             return [(key, None)]
         if family == SPANS:
-            self._log_damage(error, "the index of live keys is rebuilt")
+            self._log_damage(error, "it is rebuilt from the keys")
             space.versions.live.repair(key)
             return []
         if self.failure is None:
