@@ -7,6 +7,7 @@
 * ``machine``: one machine of a cluster of several, from joining it to leaving it.
 * ``jobs``: job files. ``units``: durations and sizes, in them and in options.
 * ``history``: what clients saw, recorded and judged. ``chaos``: harm done to real nodes meanwhile.
+* ``testing``: both, as a pytest plugin for users' own code.
 
 Nothing here decides anything about consensus, the space or placement.
 """

@@ -10,6 +10,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, wraps
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
 import trio
@@ -81,7 +82,8 @@ def blocking_or_async(function: Callable[Concatenate[Any, P], Coroutine[Any, Any
 def _remote(function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
     @wraps(function)
     async def method(self: Facade, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await self._portal.call(function, *args, **kwargs)
+        # By name, because a test may have wrapped the method of this client to record it.
+        return cast("T", await self._portal.call(methodcaller(function.__name__, *args, **kwargs)))
 
     return blocking_or_async(method)
 

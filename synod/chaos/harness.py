@@ -39,6 +39,7 @@ from synod.chaos.disk import SmallDisk
 from synod.chaos.fuse.disk import FuseDisk
 from synod.chaos.network import Cuts, Network, inside
 from synod.chaos.network import endpoint as place_of
+from synod.chaos.proxies import Proxies
 from synod.history import Recorder
 from synod.history.client import RecordingClient, error_json, record_end
 from synod.local import LocalCluster, LocalClusterError
@@ -120,6 +121,8 @@ class Harness:
         cluster: LocalCluster,
         *,
         network: Network | None = None,
+        proxies: Proxies | None = None,
+        foreign_any: bool = False,
         disks: Mapping[int, SmallDisk] | None = None,
         fuse: Mapping[int, FuseDisk] | None = None,
         say: Callable[[str], None] = print,
@@ -127,10 +130,11 @@ class Harness:
         self.folder = folder
         self.cluster = cluster
         self.network = network
+        self._proxies = proxies
         self.disks = dict(disks or {})
         self.fuse = dict(fuse or {})
         """The FUSE disks, by node."""
-        self.recorder = Recorder(folder / "chaos.jsonl", foreign_any=network is None)
+        self.recorder = Recorder(folder / "chaos.jsonl", foreign_any=foreign_any)
         self.clients: list[ClientProcess] = []
         self.problems: list[str] = []
         """Failures found during the run, apart from the history check."""
@@ -302,19 +306,20 @@ class Harness:
 
     async def cut(self, number: int, cuts: Cuts) -> None:
         """Set the network cuts of fault ``number``. The cuts of other active faults stay in place."""
-        assert self.network is not None
+        links = self.network or self._proxies
+        assert links is not None
         self._cuts[number] = cuts
         merged: dict[tuple[int, int], float] = {}
         for fault_cuts in self._cuts.values():
             for link, loss in fault_cuts.items():
                 merged[link] = max(loss, merged.get(link, 0.0))
-        await trio.to_thread.run_sync(self.network.cut, merged)
+        await trio.to_thread.run_sync(links.cut, merged)
 
     async def heal(self) -> None:
         """Heal all faults that are still active."""
         self._cuts.clear()
-        if self.network is not None:
-            await trio.to_thread.run_sync(self.network.heal)
+        if links := self.network or self._proxies:
+            await trio.to_thread.run_sync(links.heal)
         for disk in self.disks.values():
             disk.empty()
         for fuse_disk in self.fuse.values():
@@ -548,20 +553,24 @@ class Harness:
         return sum(client.accepted() for client in self.clients)
 
     async def progress(
-        self, offers: int = PROGRESS_OFFERS, when: str = "after all faults were healed"
+        self,
+        offers: int = PROGRESS_OFFERS,
+        when: str = "after all faults were healed",
+        timeout_s: float | None = None,
     ) -> float:
         """Wait until ``offers`` more offers are acknowledged; return the seconds that this took.
 
         Raises ``NoProgress``, ``ClientFailed``.
         """
+        timeout_s = timeout_s or PROGRESS_TIMEOUT_S
         baseline, started = self.accepted(), trio.current_time()
         while (accepted := self.accepted()) < baseline + offers:
             for client in self.clients:
                 client.require_alive()
-            if trio.current_time() > started + PROGRESS_TIMEOUT_S:
+            if trio.current_time() > started + timeout_s:
                 states = {n: f"{s.role} {s.ballot} {s.health}" for n, s in sorted(self.statuses.items())}
                 raise NoProgress(
-                    f"{accepted - baseline} offers acknowledged in {PROGRESS_TIMEOUT_S:g} s {when}; "
+                    f"{accepted - baseline} offers acknowledged in {timeout_s:g} s {when}; "
                     f"the nodes report {states}"
                 )
             await trio.sleep(0.05)

@@ -41,8 +41,11 @@ class RunResult:
         return "PASSED" if self.ok else "INCONCLUSIVE" if set(self.problems) <= set(excused) else "FAILED"
 
 
-def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> RunResult:
-    """Check the history in these files. A history that cannot be checked is a failure, not a pass."""
+def judge(files: Sequence[Path], problems: Sequence[str] = (), *, has_workloads: bool = True) -> RunResult:
+    """Check the history in these files. A history that cannot be checked is a failure, not a pass.
+
+    ``has_workloads``: the keys of our workloads have their meaning, which an application's need not.
+    """
     try:
         history = load(files)
         report = check(history)
@@ -54,6 +57,8 @@ def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> RunResult:
     result.rules = {rule.value: violated[rule] for rule in Rule}
     if not report.ok:
         result.problems.append(result.text)
+    if not has_workloads:
+        return result
     space = {key: record.value for key, record in history.base.items}
     checker = Invariants(space).fold(c for c in report.commits if c.revision > history.base.revision)
     result.counts["invariants"] = checker.judged

@@ -118,7 +118,7 @@ async def _episode(
     is_tty: bool,
 ) -> RunResult:
     await trio.to_thread.run_sync(lambda: folder.mkdir(parents=True))
-    harness = Harness(folder, cluster, say=(lambda _text: None) if is_tty else tell)
+    harness = Harness(folder, cluster, foreign_any=True, say=(lambda _text: None) if is_tty else tell)
     live.harness = harness
     try:
         try:

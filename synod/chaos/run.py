@@ -8,7 +8,6 @@ counts), ``report.html``, the nodes' logs, and each client's own history.
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import random
 import shlex
@@ -31,7 +30,7 @@ from synod.chaos.fuse.disk import FuseDisk, FuseMissing, python
 from synod.chaos.harness import FAILURES, ChaosCluster, Harness
 from synod.chaos.judge import RunResult, judge
 from synod.chaos.network import INSIDE, ChaosUnsupported, Network, enclosed, endpoint, require
-from synod.chaos.page import write_page
+from synod.chaos.results import write_results
 from synod.chaos.schedule import BY_NAME, rounds
 
 EXIT_FAILED = 1
@@ -234,7 +233,6 @@ async def _run(harness: Harness, options: Options) -> dict[str, Any]:
 
 def _write_results(harness: Harness, options: Options, result: RunResult, facts: dict[str, Any]) -> None:
     """Write the run's output files and print the summary."""
-    _merge(harness.files(), options.folder / "history.jsonl")
     about = {
         "seed": options.seed,
         "nodes": options.nodes,
@@ -242,19 +240,12 @@ def _write_results(harness: Harness, options: Options, result: RunResult, facts:
         "transport": options.transport,
         "kinds": list(options.kinds),
         "again": options.command(),
-        "ok": result.ok,
-        "result": result.word(harness.excused),
-        "problems": result.problems,
-        "verdict": result.text,
-        "counts": result.counts,
-        "rules": result.rules,
-        "clients": {name: kind for client in harness.clients for name, kind in client.names().items()},
         "disks": {str(node): disk.kind for node, disk in harness.disks.items()}
         | {str(node): "in userspace" for node in harness.fuse},
         **facts,
     }
-    (options.folder / "run.json").write_text(json.dumps(about, indent=2) + "\n")
-    write_page(options.folder)
+    write_results(harness, harness.files(), result, **about)
+    word = result.word(harness.excused)
     if result.ok:
         for disk in harness.disks.values():
             disk.folder.with_suffix(".img").unlink(missing_ok=True)
@@ -267,22 +258,9 @@ def _write_results(harness: Harness, options: Options, result: RunResult, facts:
     if result.ok:
         print(f"chaos: PASSED, seed {options.seed}")
         return
-    if about["result"] == "INCONCLUSIVE":
+    if word == "INCONCLUSIVE":
         print("chaos: the history is correct, but this machine was too busy to check the deadlines")
-    print(f"chaos: {about['result']}, seed {options.seed}; reproduce: {options.command()}")
-
-
-def _merge(files: Sequence[Path], target: Path) -> None:
-    """Merge the files' lines into ``target`` in time order, dropping torn last lines."""
-    lines = [
-        (json.loads(line)["t"], line)
-        for file in files
-        if file.exists()
-        for line in file.read_text(encoding="utf-8").splitlines(keepends=True)
-        if line.endswith("\n")
-    ]
-    lines.sort(key=lambda item: item[0])
-    target.write_text("".join(line for _, line in lines), encoding="utf-8")
+    print(f"chaos: {word}, seed {options.seed}; reproduce: {options.command()}")
 
 
 assert set(faults.INJECTORS) <= set(BY_NAME), "every kind of fault can be drawn"

@@ -15,7 +15,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import field
+from dataclasses import field, replace
 from typing import Any
 
 from journal.util.lazy import dataclass
@@ -75,6 +75,8 @@ BY_NAME: Mapping[str, FaultKind] = {kind.name: kind for kind in KINDS}
 MILD = ("kill", "pause", "rolling-restart", "transfer")
 """The faults of ``synod up --chaos``. They need no network namespace and never take a majority down."""
 OVERLAP_PROBABILITY = 0.4
+UNPRIVILEGED = ("kill", "pause", "split", "isolate", "broken-link", "flapping")
+"""The faults for a user's own code. All but the first two need three nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +115,14 @@ def rounds(seed: int, nodes: int, kinds: Collection[str]) -> Iterator[Round]:
         if besides and not main.alone and rng.random() < OVERLAP_PROBABILITY:
             faults.append(_draw(rng.choice(besides), nodes, rng, after_s=rng.uniform(0.0, 1.5)))
         yield Round(number, tuple(faults), rng.uniform(0.3, 1.5))
+
+
+def unprivileged_rounds(seed: int, nodes: int) -> Iterator[Round]:
+    """Yield rounds of one fault each. They are half as long as usual, for nodes that elect faster, so that
+    none outlasts a client's default timeout."""
+    for each in rounds(seed, nodes, UNPRIVILEGED if nodes >= 3 else UNPRIVILEGED[:2]):
+        fault = each.faults[0]
+        yield replace(each, faults=(replace(fault, for_s=fault.for_s / 2),))
 
 
 _SINGLE_NODE_KINDS = frozenset(

@@ -58,6 +58,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "status": ("status", "Show the health of nodes and other processes."),
         "doctor": ("doctor", "Check this machine, and print how to fix what is wrong."),
         "kill": ("kill", "Kill a process of a local cluster, to test failures."),
+        "chaos": ("chaos", "Run a command against a cluster whose nodes keep failing."),
         "machine": ("machine", "Set up, upgrade and remove the machines of a cluster."),
         "console": ("console", "Open the web console in a browser."),
     },

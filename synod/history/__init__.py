@@ -5,6 +5,7 @@ for anomalies; ``python -m synod.history FILE...`` runs the last two from the co
 ``docs/reference/history-format.md``. The checker shares no code with the journal under test.
 
 * ``record``, ``format``, ``client``: the recorder, the file format, and a client that records its operations.
+  ``calls`` records those of an application's own client.
 * ``load``, ``workloads``, ``etcd``: workloads. ``invariants``, ``placements``: invariants of the workloads'
   keys and of the scheduler's keys.
 * ``check``, with ``model``, ``seen`` and ``tails``: the checker. ``report``: its results.

@@ -77,6 +77,7 @@ class _Checker:
         self.commits: dict[int, Commit] = {}  # the commit log, by revision
         self.last = history.base.revision
         self.offers: dict[str, Operation] = {}  # by label
+        self.labels_by_id: dict[tuple[str, int], str] = {}
         self.committed: list[tuple[int, int, Operation]] = []  # (invoked, revision, operation), by invocation
         self.lowest_later: list[int] = []  # [i]: the lowest revision in committed[i:]
         self.observations = [seen for operation in history.operations for seen in observations(operation)]
@@ -112,9 +113,15 @@ class _Checker:
                 if asked.label in self.offers:
                     raise HistoryInvalid(f"two offers have the label {asked.label!r}: labels must be unique")
                 self.offers[asked.label] = operation
+                if asked.by_id and asked.id:
+                    self.labels_by_id[asked.id] = asked.label
                 name = type(operation.answer).__name__.lower() if operation.answer else "unknown"
                 counts["offers"] += 1
                 counts[name] += 1
+
+    def _label(self, commit: Commit) -> str:
+        """Return the label under which the offer of ``commit`` was recorded, if it was."""
+        return self.labels_by_id.get((commit.client, commit.sequence), commit.label)
 
     # -- 1. tails -------------------------------------------------------------------
 
@@ -178,10 +185,10 @@ class _Checker:
         labels: dict[str, Commit] = {}
         for revision in sorted(self.commits):
             commit = self.commits[revision]
-            operation = self.offers.get(commit.label)
+            operation = self.offers.get(self._label(commit))
             time = (operation.completed or operation.invoked) if operation else self._first_seen(revision)
             same_id = ids.get((commit.client, commit.sequence)) if commit.client else None
-            if earlier := same_id or labels.get(commit.label):
+            if earlier := same_id or labels.get(self._label(commit)):
                 text = f"{_name(commit)} is committed at {earlier.revision} and again at {revision}"
                 self.violated(time, Rule.DOUBLED, text, operation)
             ids.setdefault((commit.client, commit.sequence), commit)
@@ -190,9 +197,9 @@ class _Checker:
                     text = f"revision {revision} is {_name(commit)}, which no recorded client offered"
                     self.violated(time, Rule.INVENTED, text)
                 continue
-            if commit.label not in labels:
+            if self._label(commit) not in labels:
                 self.committed.append((operation.invoked, revision, operation))
-            labels.setdefault(commit.label, commit)
+            labels.setdefault(self._label(commit), commit)
             self._identity(commit, operation, time)
         for label, operation in self.offers.items():
             if isinstance(operation.answer, Accepted) and label not in labels:
@@ -259,7 +266,7 @@ class _Checker:
                 self.model.apply(revision, {})
                 continue
             actual = {change.key: change for change in commit.changes}
-            operation = self.offers.get(commit.label)
+            operation = self.offers.get(self._label(commit))
             effects = self._replay_offer(commit, actual, operation) if operation else None
             if operation is None and not commit.client:
                 effects = self._replay_system_commit(commit, actual)
@@ -275,7 +282,7 @@ class _Checker:
         where = f"{operation.name} was accepted at revision {commit.revision}"
         if failure := next(failed_conditions(asked, state), None):
             culprit = self.commits.get(failure.revision)
-            other = self.offers.get(culprit.label) if culprit else None
+            other = self.offers.get(self._label(culprit)) if culprit else None
             self.violated(time, Rule.CONDITIONS, f"{where}, although {failure.text}", operation, other)
         effects = effects_of(asked, state)
         if isinstance(effects, Failure):
@@ -485,7 +492,7 @@ class _Checker:
     # -- outcome queries, leases and hash chains -----------------------------------------------
 
     def _outcomes(self) -> None:
-        revisions = {commit.label: revision for revision, commit in self.commits.items()}
+        revisions = {self._label(commit): revision for revision, commit in self.commits.items()}
         for operation in self.history.operations:
             asked, answer = operation.asked, operation.answer
             if not isinstance(asked, OutcomeRequest):

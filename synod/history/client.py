@@ -14,10 +14,19 @@ from typing import Any, TypeVar
 
 import trio
 
-from journal.client import Journal, OfferRejected, OffersUnresolved, OfferUnknown
+from journal.client import Journal, OfferRejected, OffersUnresolved, OfferUnknown, TailMessage
 from journal.client.journal import DEFAULT, Timeout
 from journal.commits import Commit
-from journal.connection import LINEARIZABLE, CanRenew, Connection, Connector, Consistency, Level
+from journal.connection import (
+    LINEARIZABLE,
+    CanRenew,
+    Connection,
+    Connector,
+    Consistency,
+    GetReply,
+    Level,
+    ScanReply,
+)
 from journal.errors import JournalError, LeaseNotFound, RevisionCompacted, Unavailable
 from journal.offers import (
     Adjust,
@@ -42,6 +51,9 @@ T = TypeVar("T")
 TAIL_ATTEMPTS = 3
 """How often to try reading a node's final tail. A node drops a connection that is not read for 4 s, which
 happens if this process stalls under load."""
+TAIL_TIMEOUT_S = 20.0
+"""The time allowed at shutdown for a tail to catch up with its own client's offers."""
+NEVER = {"refused": "settled: not committed, and never will be"}
 ETCD_LABEL_KEY = b"etcd/label"
 """The key to which an etcd transaction writes its label, since its commit has no label of its own."""
 
@@ -99,6 +111,16 @@ def record_json(record: Record | None) -> list[Any] | None:
     return [record.create, record.mod, record.version, record.lease, text(record.value)]
 
 
+def get_json(reply: GetReply) -> dict[str, Any]:
+    return {"revision": reply.revision, "records": [*map(record_json, reply.records)]}
+
+
+def scan_json(reply: ScanReply) -> dict[str, Any]:
+    items = [[text(key), record_json(record)] for key, record in reply.items]
+    next_key = None if reply.next_key is None else text(reply.next_key)
+    return {"revision": reply.revision, "items": items, "next": next_key}
+
+
 def commit_json(commit: Commit) -> list[Any]:
     changes = [
         [text(change.key), None if change.value is None else text(change.value), change.lease]
@@ -121,7 +143,7 @@ def error_json(error: JournalError) -> dict[str, Any]:
     return {"refused": f"{type(error).__name__}: {error}"}
 
 
-def _read_options_json(consistency: Consistency, at: int | None) -> dict[str, Any]:
+def read_options_json(consistency: Consistency, at: int | None) -> dict[str, Any]:
     asked: dict[str, Any] = {"consistency": consistency.level.value}
     if consistency.level is Level.AT_LEAST:
         asked["at_least"] = consistency.revision
@@ -226,18 +248,17 @@ class RecordingClient:
         except JournalError as error:
             self._recorder.complete(self.name, number, unknown=str(error))
             return
-        never = {"refused": "settled: not committed, and never will be"}
-        self._recorder.complete(self.name, number, **(never if verdict is None else verdict_json(verdict)))
+        self._recorder.complete(self.name, number, **(NEVER if verdict is None else verdict_json(verdict)))
 
     async def get(
         self, keys: Sequence[bytes], consistency: Consistency = LINEARIZABLE, at: int | None = None
     ) -> tuple[Revision, list[Record | None]] | None:
         """Read keys. Return None if the read failed; the failure is recorded."""
         with self._operation(
-            self.name, "get", keys=[*map(text, keys)], **_read_options_json(consistency, at)
+            self.name, "get", keys=[*map(text, keys)], **read_options_json(consistency, at)
         ) as complete:
             reply = await self.journal.get_many(keys, consistency=consistency, at=at)
-            complete(revision=reply.revision, records=[*map(record_json, reply.records)])
+            complete(**get_json(reply))
             return reply.revision, reply.records
         return None
 
@@ -245,12 +266,10 @@ class RecordingClient:
         self, start: bytes, end: bytes, consistency: Consistency = LINEARIZABLE, at: int | None = None
     ) -> Revision | None:
         """Read a whole range. Return the revision of the read, or None if it failed."""
-        asked = {"start": text(start), "end": text(end), **_read_options_json(consistency, at)}
+        asked = {"start": text(start), "end": text(end), **read_options_json(consistency, at)}
         with self._operation(self.name, "scan", **asked) as complete:
             reply = await self.journal.scan(start, end, consistency=consistency, at=at)
-            items = [[text(key), record_json(record)] for key, record in reply.items]
-            next_key = None if reply.next_key is None else text(reply.next_key)
-            complete(revision=reply.revision, items=items, next=next_key)
+            complete(**scan_json(reply))
             return reply.revision
         return None
 
@@ -260,11 +279,11 @@ class RecordingClient:
         asked = {
             "keys": [*map(text, keys)],
             "endpoint": node.endpoint,
-            **_read_options_json(LINEARIZABLE, None),
+            **read_options_json(LINEARIZABLE, None),
         }
         with self._operation(f"{self.name}-direct", "get", timeout_s, **asked) as complete:
             reply = await node.get(keys, at=None, consistency=LINEARIZABLE)
-            complete(revision=reply.revision, records=[*map(record_json, reply.records)])
+            complete(**get_json(reply))
 
     async def keep_alive(
         self, lease: int, node: Connection | None = None, timeout_s: float = 10.0
@@ -314,6 +333,35 @@ class RecordedJournal(Journal):
         if isinstance(outcome, JournalError):
             raise outcome
         return outcome
+
+
+class TailRecorder:
+    """The client's recorded tail. It resumes on another node when its node fails."""
+
+    def __init__(self, journal: Journal, recorder: Recorder, name: str, after: int = 0) -> None:
+        self._journal = journal
+        self._recorder = recorder
+        self._name = name
+        self._position = after
+        self._moved = trio.Event()
+
+    async def run(self) -> None:
+        number = self._recorder.number()
+        self._recorder.invoke(self._name, number, "tail", after=self._position)
+        async with self._journal.tail(self._position) as messages:
+            async for message in messages:
+                if isinstance(message, TailMessage) and message.last >= message.first:
+                    commits = [commit_json(commit) for commit in message.commits]
+                    self._recorder.message(self._name, number, message.first, message.last, commits)
+                    self._position = message.last
+                    self._moved.set()
+                    self._moved = trio.Event()
+
+    async def reach(self, revision: int) -> None:
+        """Wait until the tail has delivered ``revision``. A tail that hangs fails the process."""
+        with trio.fail_after(TAIL_TIMEOUT_S):
+            while self._position < revision:
+                await self._moved.wait()
 
 
 async def record_tail(

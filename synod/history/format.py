@@ -40,6 +40,8 @@ class OfferRequest:
     at: int = 0
     id: tuple[str, int] | None = None
     """(client id, sequence), if the recording client knew it at invocation."""
+    by_id: bool = False
+    """True if ``id`` ties it to its commit, which then has the application's own label."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,6 +288,7 @@ def _parse_request(kind: str, o: Mapping[str, Any]) -> Request:
             expect=tuple((key, revision) for key, revision in o.get("expect", ())),
             at=o.get("at", 0),
             id=(ident[0], ident[1]) if ident else None,
+            by_id=o.get("by_id", False),
         )
     if kind == "get":
         return GetRequest(tuple(o["keys"]), o["consistency"], o.get("at_least", 0), o.get("at"))

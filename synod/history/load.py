@@ -23,7 +23,7 @@ from pathlib import Path
 import msgpack
 import trio
 
-from journal.client import Journal, TailMessage, connect
+from journal.client import connect
 from journal.client.journal import DEFAULT, Timeout
 from journal.offers import (
     Adjust,
@@ -39,7 +39,7 @@ from journal.offers import (
 )
 from journal.rpc.client.connector import new_connector
 from journal.util.endpoints import parse_endpoints
-from synod.history.client import RecordingClient, commit_json
+from synod.history.client import RecordingClient, TailRecorder
 from synod.history.etcd import Etcd
 from synod.history.record import Recorder
 from synod.history.workloads import WORKLOADS, Workload
@@ -51,8 +51,6 @@ ITEM_RANGE = prefix_range(b"load/item/")
 CAPACITY = b"load/capacity"
 CAPACITY_CPU = 12
 VALUE_BYTES = 128
-TAIL_TIMEOUT_S = 20.0
-"""The time allowed at shutdown for a tail to catch up with its own client's offers."""
 
 
 class Mixed(Workload):
@@ -211,35 +209,6 @@ async def _work(worker: Workload, pause_s: float, rng: random.Random, stop: trio
         await worker.step()
         with trio.move_on_after(rng.uniform(0, 2 * pause_s)):
             await stop.wait()
-
-
-class TailRecorder:
-    """The client's recorded tail. It resumes on another node when its node fails."""
-
-    def __init__(self, journal: Journal, recorder: Recorder, name: str, after: int = 0) -> None:
-        self._journal = journal
-        self._recorder = recorder
-        self._name = name
-        self._position = after
-        self._moved = trio.Event()
-
-    async def run(self) -> None:
-        number = self._recorder.number()
-        self._recorder.invoke(self._name, number, "tail", after=self._position)
-        async with self._journal.tail(self._position) as messages:
-            async for message in messages:
-                if isinstance(message, TailMessage) and message.last >= message.first:
-                    commits = [commit_json(commit) for commit in message.commits]
-                    self._recorder.message(self._name, number, message.first, message.last, commits)
-                    self._position = message.last
-                    self._moved.set()
-                    self._moved = trio.Event()
-
-    async def reach(self, revision: int) -> None:
-        """Wait until the tail has delivered ``revision``. A tail that hangs fails the process."""
-        with trio.fail_after(TAIL_TIMEOUT_S):
-            while self._position < revision:
-                await self._moved.wait()
 
 
 @dataclass(slots=True)

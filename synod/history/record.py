@@ -51,8 +51,9 @@ class Recorder:
     def _write(self, event: dict[str, Any]) -> None:
         line = json.dumps(event, separators=(",", ":")) + "\n"
         with self._lock:
-            self._file.write(line)
-            self._file.flush()
+            if not self._file.closed:
+                self._file.write(line)
+                self._file.flush()
 
     def number(self) -> int:
         """Return the number of the next operation: offers carry it in their label."""
@@ -87,4 +88,6 @@ class Recorder:
         self._write({"event": "chain", "t": self._clock_ns(), "node": node, "slot": slot, "chain": chain})
 
     def close(self) -> None:
-        self._file.close()
+        """End the recording. Later events are dropped."""
+        with self._lock:
+            self._file.close()

@@ -413,14 +413,14 @@ class LocalCluster(ClusterPlan):
         state = self._file.read()
         alive = self._alive(state)
         paused = {name for name, ref in alive.items() if ref.paused}
-        askable = [plan.endpoint for plan in state.nodes if plan.name in alive and plan.name not in paused]
+        askable = [self._status_endpoint(plan) for plan in state.nodes if plan.name in alive.keys() - paused]
         answers: dict[str, NodeStatus | str] = {}
         if askable:
             from journal.once import statuses
 
             answers = statuses(askable, state.cluster, timeout_s, self.access)
         return [
-            view_of(plan, alive.get(plan.name), plan.name in paused, answers.get(plan.endpoint))
+            view_of(plan, alive.get(plan.name), plan.name in paused, answers.get(self._status_endpoint(plan)))
             for plan in state.nodes
         ]
 
@@ -541,6 +541,9 @@ class LocalCluster(ClusterPlan):
     def _command(self, _name: str, command: Sequence[str]) -> list[str]:
         """Return how ``synod COMMAND`` is run on this machine."""
         return [sys.executable, "-P", "-m", "synod", *command]
+
+    def _status_endpoint(self, plan: NodePlan) -> str:
+        return plan.endpoint
 
     def _connected(self, timeout_s: float) -> set[str]:
         from journal.errors import JournalError

@@ -6,9 +6,16 @@ registered once.
 
 from __future__ import annotations
 
+from collections.abc import Generator, Iterator
+from typing import TYPE_CHECKING
+
 import pytest
 
+if TYPE_CHECKING:
+    from synod.testing.cluster import Cluster
+
 PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod")
+_CLUSTER = pytest.StashKey["Cluster"]()
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
@@ -19,3 +26,48 @@ def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "synod(nodes=3, agents=0): the size of the test's Synod cluster")
+
+
+@pytest.fixture
+def synod_cluster(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
+    """A cluster of real nodes to kill, pause and partition. Its history is checked when the test ends."""
+    from synod.testing.cluster import Cluster, plan
+
+    size: dict[str, int] = {}
+    for marker in request.node.iter_markers("synod"):  # the closest comes first
+        if unknown := [*marker.args, *sorted(marker.kwargs.keys() - {"nodes", "agents"})]:
+            pytest.fail(f"pytest.mark.synod: expected nodes= or agents=, got {unknown[0]!r}", pytrace=False)
+        size = {**marker.kwargs, **size}
+    folder = tmp_path_factory.mktemp("synod")
+    try:
+        planned = plan(folder, **size)
+    except ValueError as error:
+        raise pytest.fail.Exception(f"pytest.mark.synod: {error}", pytrace=False) from None
+    cluster = request.node.stash[_CLUSTER] = Cluster(folder, planned)
+    yield cluster
+    del request.node.stash[_CLUSTER]
+    cluster.close()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Check the history as a part of the test. In the fixture's teardown, it would count as passed."""
+    cluster = item.stash.get(_CLUSTER, None)
+    if cluster is None:
+        return (yield)
+    import shlex
+
+    again = shlex.join(["pytest", item.nodeid])
+    try:
+        yield
+    except (Exception, pytest.fail.Exception) as error:
+        result = cluster.check()
+        report = cluster.report(result, again, f"{type(error).__name__}: {error}")
+        error.add_note("\n".join([*(result.problems or [result.text]), f"report: {report}"]))
+        raise
+    result = cluster.check()
+    if not result.ok:
+        pytest.fail("\n".join([*result.problems, f"report: {cluster.report(result, again)}"]), pytrace=False)
+    print(result.text)

@@ -74,7 +74,7 @@ def rejoining(tmp_path: Path) -> Iterator[Callable[..., Chaos]]:
 
     yield start
     for one in made:
-        one.clean_up()
+        one.close()
 
 
 def lose_folder(c: Any, node: int) -> None:

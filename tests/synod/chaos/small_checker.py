@@ -208,7 +208,8 @@ class SmallChecker:
         self.sessions: dict[str, Seen] = {}
         self.commits = self._history()
         self.last = max(self.commits, default=self.base["revision"])
-        self.at = {commit[3]: revision for revision, commit in self.commits.items()}
+        self.tied = {tuple(o["id"]): label for label, o in self.offers.items() if o.get("by_id")}
+        self.at = {self.tied.get((c[1], c[2]), c[3]): revision for revision, c in self.commits.items()}
         self.space = Space(self.base)
         self._replay()
         later = [(o["t"], self.at[label]) for label, o in self.offers.items() if label in self.at]
@@ -277,6 +278,7 @@ class SmallChecker:
         ids, labels = set(), set()
         for revision in range(self.base["revision"] + 1, self.last + 1):
             _revision, client, sequence, label, changes, _slot = self.commits[revision]
+            label = self.tied.get((client, sequence), label)
             offer = self.offers.get(label) if client else None
             if client and ((client, sequence) in ids or (offer and label in labels)):
                 self.wrong.append(f"revision {revision}: {label!r} is there twice")

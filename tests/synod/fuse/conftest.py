@@ -46,4 +46,4 @@ def stormy(tmp_path: Path, disks: Callable[[int], dict[int, FuseDisk]]) -> Itera
 
     yield start
     for cluster in clusters:
-        cluster.clean_up()
+        cluster.close()

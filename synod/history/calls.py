@@ -1,0 +1,189 @@
+"""Records every call of an application's client, without changing what the application sees.
+
+``journal.sync``, ``journal.aio``, transactions, replicas and recipes all end in a few methods of one trio
+client. ``record_calls`` wraps those, on that one object. Offers keep their labels: ids tie them to commits.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from journal.client import Journal, OfferId, SnapshotPage, Tail, TailMessage
+from journal.client.get_batching import GetBatcher
+from journal.client.pending import Pending
+from journal.connection import Consistency, GetReply, ScanReply
+from journal.errors import JournalError, LeaseNotFound
+from journal.offers import Offer, Verdict
+from synod.history.client import (
+    NEVER,
+    commit_json,
+    error_json,
+    get_json,
+    offer_json,
+    read_options_json,
+    scan_json,
+    text,
+    verdict_json,
+)
+from synod.history.record import Recorder
+
+T = TypeVar("T")
+Call = Callable[..., Awaitable[T]]
+Fields = dict[str, Any]
+
+
+def record_calls(journal: Journal, recorder: Recorder, name: str) -> None:
+    """Record the calls of ``journal``, which has made none yet, as those of the session ``name``."""
+    calls = _Calls(recorder, name, journal._submitter.client)
+    for owner, method, wrapper in (
+        (journal._submitter, "enqueue", calls.enqueue),
+        (journal._submitter, "_deliver", calls.answer),
+        (journal._submitter, "_give_up", calls.answer),
+        (journal._reads, "get_many", calls.get),
+        (journal._reads, "page", calls.scan),
+        (journal._router.spare, "keep_alive", calls.renew),
+        (journal, "keep_alive", calls.keep_alive),
+        (journal, "outcome", calls.outcome),
+        (journal, "compact", calls.compact),
+        (journal, "_tail", calls.tail),
+    ):
+        setattr(owner, method, partial(wrapper, getattr(owner, method)))
+    journal._reads._get_batcher = GetBatcher(journal._reads.get_many)
+
+
+class _Calls:
+    """The wrappers. Each takes the method that it wraps, and then that method's arguments."""
+
+    def __init__(self, recorder: Recorder, name: str, client: bytes) -> None:
+        self._recorder = recorder
+        self._name = name
+        self._client = client
+        self._offers: dict[int, int] = {}
+        """The operation of each offer, by its sequence number."""
+
+    def _invoke(self, kind: str, request: Callable[[int], Fields]) -> int | None:
+        """Return the operation's number; None for arguments of a wrong type, which the client reports."""
+        with suppress(AttributeError, TypeError, ValueError):
+            number = self._recorder.number()
+            self._recorder.invoke(self._name, number, kind, **request(number))
+            return number
+        return None
+
+    def _complete(self, number: int | None, response: Fields) -> None:
+        if number is not None:
+            self._recorder.complete(self._name, number, **response)
+
+    async def _call(
+        self,
+        kind: str,
+        request: Callable[[], Fields],
+        call: Callable[[], Awaitable[T]],
+        response: Callable[[T], Fields],
+    ) -> T:
+        number = self._invoke(kind, lambda _number: request())
+        try:
+            result = await call()
+        except JournalError as error:
+            is_gone = kind == "keep_alive" and isinstance(error, LeaseNotFound)
+            self._complete(number, {"lease_gone": True} if is_gone else {"unknown": str(error)})
+            raise
+        self._complete(number, response(result))
+        return result
+
+    def enqueue(self, method: Callable[..., Pending], offer: Offer, *rest: Any) -> Pending:
+        pending = method(offer, *rest)  # it is sent later
+        tie = {"id": [self._client.hex(), pending.sequence], "by_id": True}
+        number = self._invoke("offer", lambda op: offer_json(offer) | tie | {"label": f"{self._name}/{op}"})
+        if number is not None:
+            self._offers[pending.sequence] = number
+        return pending
+
+    def answer(self, method: Callable[..., None], pending: Pending, *rest: Any) -> None:
+        has_caller = pending.waiter is not None
+        method(pending, *rest)
+        if has_caller:
+            result = pending.result
+            response = error_json(result) if isinstance(result, JournalError) else verdict_json(result)
+            self._complete(self._offers.get(pending.sequence), response)
+
+    async def outcome(self, method: Call[Verdict | None], offer_id: OfferId, **terms: Any) -> Verdict | None:
+        call = partial(method, offer_id, **terms)
+        if offer_id.client != self._client or offer_id.sequence not in self._offers:
+            return await call()
+        request = {"label": f"{self._name}/{self._offers[offer_id.sequence]}"}
+        return await self._call(
+            "outcome",
+            lambda: request,
+            call,
+            lambda verdict: NEVER if verdict is None else verdict_json(verdict),
+        )
+
+    async def get(
+        self, method: Call[GetReply], keys: Sequence[bytes], at: int | None, level: Consistency, *rest: Any
+    ) -> GetReply:
+        def request() -> Fields:
+            return {"keys": [*map(text, keys)], **read_options_json(level, at)}
+
+        return await self._call("get", request, partial(method, keys, at, level, *rest), get_json)
+
+    async def scan(
+        self,
+        method: Call[ScanReply],
+        start: bytes,
+        end: bytes,
+        at: int | None,
+        level: Consistency,
+        *rest: Any,
+    ) -> ScanReply:
+        def request() -> Fields:
+            return {"start": text(start), "end": text(end), **read_options_json(level, at)}
+
+        return await self._call("scan", request, partial(method, start, end, at, level, *rest), scan_json)
+
+    async def keep_alive(self, method: Call[int], lease: int, **terms: Any) -> int:
+        call = partial(method, lease, **terms)
+        return await self._call("keep_alive", lambda: {"lease": lease}, call, lambda ms: {"ttl_ms": ms})
+
+    async def renew(self, method: Call[int], connection: object, lease: int, *rest: Any) -> int:
+        return await self.keep_alive(lambda _lease: method(connection, lease, *rest), lease)
+
+    async def compact(self, method: Call[int], revision: int, **terms: Any) -> int:
+        call = partial(method, revision, **terms)
+        return await self._call("compact", lambda: {"revision": revision}, call, lambda _: {"ended": True})
+
+    @asynccontextmanager
+    async def tail(self, method: Callable[..., Any], *arguments: Any) -> AsyncIterator[Tail[Any]]:
+        async with method(*arguments) as tail:
+            tail._arrived = _Arrivals(tail, self._recorder, self._name)
+            yield tail
+
+
+class _Arrivals(deque[TailMessage | SnapshotPage]):
+    """A tail's queue, which records what enters it. After a snapshot, whose pages are recorded as scans, the
+    history has a new tail."""
+
+    def __init__(self, tail: Tail[Any], recorder: Recorder, name: str) -> None:
+        super().__init__()
+        self._recorder = recorder
+        self._name = name
+        self._after = tail.revision
+        prefixes, keys = tail.interest
+        self._filter = {"prefixes": [*map(text, prefixes)], "keys": [*map(text, sorted(keys))]}
+        self._number: int | None = None
+
+    def append(self, message: TailMessage | SnapshotPage) -> None:
+        if isinstance(message, SnapshotPage):
+            self._after, self._number = message.revision, None
+        else:
+            is_first = self._number is None
+            self._number = self._number or self._recorder.number()
+            session = f"{self._name}-tail-{self._number}"
+            if is_first:
+                self._recorder.invoke(session, self._number, "tail", after=self._after, **self._filter)
+            commits = [*map(commit_json, message.commits)]
+            self._recorder.message(session, self._number, message.first, message.last, commits)
+        super().append(message)
