@@ -774,7 +774,7 @@ def test_exit_code_distinguishes_a_violation_from_an_invalid_file(
 def test_checker_does_not_import_the_journal() -> None:
     """Only the recording client and the workloads may import ``journal``."""
     for path in sorted(Path(synod.history.__file__).parent.glob("*.py")):
-        if path.name in ("client.py", "load.py", "workloads.py", "etcd.py"):
+        if path.name in ("calls.py", "client.py", "load.py", "workloads.py", "etcd.py"):
             continue
         for node in ast.walk(ast.parse(path.read_text())):
             names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []

@@ -123,6 +123,7 @@ REFUSES = {
 CREATES = "it creates what it names"
 NEEDS_NO_TARGET = {
     "up": CREATES,
+    "chaos true": CREATES,
     "init --cluster c --members 1={dead} --dir new": CREATES,
     "machine create": CREATES,
     "machine token": CREATES,
