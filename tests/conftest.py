@@ -23,8 +23,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from structlog.dev import ConsoleRenderer, plain_traceback
 
+from synod.testing.sim.determinism import cancelled_in_order, jumping_clock, seed_scheduler
 from tests.dockerd import Dockerd, dockerd
-from tests.sim.determinism import cancelled_in_order, jumping_clock, seed_scheduler
 
 pytest_plugins = [
     f"tests.harness.{name}" for name in ("sets", "workers", "timing", "enclosure", "forks", "authorities")

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from journal.client import ClientConfig
+from synod.testing.sim.determinism import jumping_clock
 from tests.agent.world import World
 from tests.api.world import Ecs, Served, client_of, serving
-from tests.sim.determinism import jumping_clock
 from tests.support.api.models import sessions_share_models as sessions_share_models
 from tests.support.api.rivals import rivalry as rivalry
 

@@ -26,8 +26,8 @@ from rich.table import Table
 
 from journal.offers import Offer, Put
 from journal.space import plain
+from synod.testing.sim import determinism
 from tests.journal.node.cluster import Cluster, running, submit
-from tests.sim import determinism
 
 ROOT = Path(__file__).parents[2]
 COSTS = Path(__file__).with_name("costs.json")

@@ -37,7 +37,7 @@ from journal.storage.records import (
 )
 
 if TYPE_CHECKING:
-    from tests.sim.host import Host
+    from synod.testing.sim.host import Host
     from tests.sim.world import World
 
 PARTNERS = {

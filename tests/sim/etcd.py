@@ -24,7 +24,7 @@ from journal.rpc.etcd import kv as kv_service
 from journal.rpc.pb import etcd_pb2 as pb
 from synod.history.client import ETCD_LABEL_KEY, offer_json, text
 from synod.history.etcd import INDETERMINATE_ERROR, PREFIX
-from tests.sim.edge import SimConnection
+from synod.testing.sim.edge import SimConnection
 from tests.sim.world import World
 from tests.support.journal.etcd import txn
 from tests.support.journal.etcd_on_trio import EtcdOnTrio

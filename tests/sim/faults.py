@@ -1,20 +1,18 @@
 """Fault injection during the fault phase (the *storm*). Each kind of fault enabled for a run has one task.
 
 To add a kind, write an async function that injects it once, add an option for its frequency,
-and list it in ``KINDS``. The fault must end by itself or be repaired by ``run.heal``.
+and list it in ``KINDS``. The fault must end by itself or be repaired by ``World.heal``.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import trio
 
 from journal.client import OfferRejected
 from journal.errors import JournalError
-from journal.paxos.config import Role
 from journal.paxos.messages import (
     Accept,
     Accepted,
@@ -25,72 +23,28 @@ from journal.paxos.messages import (
     Prepare,
     Promise,
 )
+from synod.testing.sim.faults import (
+    Fault,
+    clock_jump,
+    clog,
+    crash,
+    inject_repeatedly,
+    leader_of,
+    partition,
+    pause_node,
+    power,
+    slow_disk,
+    stop,
+    sync_error,
+    transfer,
+    victim,
+)
 from tests.sim.damage import damage, put_back, wipe
 from tests.sim.full_disks import fill_disks
 from tests.sim.members import operate
 
 if TYPE_CHECKING:
-    from tests.sim.host import Host
     from tests.sim.world import World
-
-Fault = Callable[["World", random.Random], Awaitable[None]]
-
-
-def leader_of(world: World) -> Host | None:
-    """Return the leader with the highest ballot, using the simulator's global view."""
-    leaders = [
-        (host.node.parts.core.ballot, host)
-        for host in world.hosts.values()
-        if host.node is not None and host.node.parts.core.role is Role.LEADER
-    ]
-    return max(leaders, key=lambda pair: pair[0])[1] if leaders else None
-
-
-def _victim(world: World, rng: random.Random) -> Host:
-    leader = leader_of(world)
-    if leader is not None and rng.random() < world.options.crash_leader:
-        return leader
-    return rng.choice(list(world.hosts.values()))
-
-
-async def partition(world: World, rng: random.Random) -> None:
-    """Partition the network for a while: in two, around one node, or on one link, perhaps one-way."""
-    nodes = list(world.hosts)
-    clients = [-1 - client for client in range(world.options.clients)]
-    kind = rng.choice(("halves", "alone", "leader", "pair", "one way", "deaf", "mute"))
-    leader = leader_of(world)
-    one = leader.number if leader is not None and rng.random() < 0.6 else rng.choice(nodes)
-    others = [node for node in nodes if node != one]
-    if kind == "halves":
-        group = set(rng.sample(nodes, rng.randint(1, len(nodes) - 1)))
-        group |= {client for client in clients if rng.random() < 0.4}
-        rest = [place for place in (*nodes, *clients) if place not in group]
-        links = [(a, b) for a in sorted(group) for b in rest] + [(b, a) for a in sorted(group) for b in rest]
-    elif kind in ("alone", "leader"):
-        one = leader.number if kind == "leader" and leader is not None else one
-        others = [node for node in nodes if node != one]
-        links = [(one, other) for other in others] + [(other, one) for other in others]
-    elif kind == "pair":
-        other = rng.choice(others)
-        links = [(one, other), (other, one)]
-    elif kind == "one way":
-        links = [(one, rng.choice(others))]
-    elif kind == "deaf":
-        links = [(other, one) for other in others]
-    else:
-        links = [(one, other) for other in others]
-    lasts = rng.choice((0.3, 1.5, 4.0)) * world.options.election_timeout_s * rng.uniform(0.5, 1.5)
-    world.log(0, f"partition ({kind}, {one}) for {lasts:.2f} s: {sorted(links)[:12]}")
-    world.after(lasts, world.network.cut(links))
-
-
-async def clog(world: World, rng: random.Random) -> None:
-    """Stall a link; the messages sent meanwhile arrive later in a burst."""
-    nodes = list(world.hosts)
-    one, other = rng.sample(nodes, 2)
-    lasts = rng.uniform(0.1, 2.5) * world.options.election_timeout_s
-    world.log(0, f"clog {one}->{other} for {lasts:.2f} s")
-    world.network.clog((one, other), world.now + lasts)
 
 
 DROPPED_TYPES: tuple[tuple[type, ...], ...] = (
@@ -122,41 +76,8 @@ async def picky(world: World, rng: random.Random) -> None:
     world.after(lasts, world.network.lose_kinds(links, kinds))
 
 
-async def crash(world: World, rng: random.Random) -> None:
-    host = _victim(world, rng)
-    if host.is_up:
-        host.kill(power=rng.random() < 0.3)
-        host.restart_later()
-
-
-async def power(world: World, rng: random.Random) -> None:
-    """Cut the power of one machine, several, or all."""
-    hosts = list(world.hosts.values())
-    count = rng.choice((1, len(hosts) // 2, len(hosts) // 2 + 1, len(hosts)))
-    for host in rng.sample(hosts, count):
-        if host.is_up:
-            host.kill(power=True)
-            host.restart_later()
-
-
-async def sync_error(world: World, rng: random.Random) -> None:
-    host = _victim(world, rng)
-    if host.life is not None:
-        host.life.disk.fails_next_sync = True
-
-
-async def slow_disk(world: World, rng: random.Random) -> None:
-    host = _victim(world, rng)
-    if host.life is not None:
-        disk = host.life.disk
-        disk.slow_factor = rng.choice((30.0, 300.0, 3000.0))
-        lasts = rng.uniform(0.2, 2.0)
-        disk.slow_until = world.now + lasts
-        world.log(host.number, f"slow disk (x{disk.slow_factor:g}) for {lasts:.2f} s")
-
-
 async def hung_disk(world: World, rng: random.Random) -> None:
-    host = _victim(world, rng)
+    host = victim(world, rng)
     if host.life is not None:
         disk = host.life.disk
         lasts = rng.uniform(1.0, 12.0) * world.options.election_timeout_s
@@ -172,22 +93,6 @@ async def client_cut(world: World, rng: random.Random) -> None:
     world.after(lasts, world.network.cut([(client, node) for node in world.hosts]))
 
 
-async def pause_node(world: World, rng: random.Random) -> None:
-    host = _victim(world, rng)
-    if host.is_up and not host.is_paused:
-        host.pause()
-        world.after(rng.uniform(0.2, 4.0) * world.options.election_timeout_s, host.end_pause)
-
-
-async def clock_jump(world: World, rng: random.Random) -> None:
-    """Jump the wall clock in either direction, and the monotonic clock forward, as after a suspend."""
-    host = rng.choice(list(world.hosts.values()))
-    forward = rng.choice((0.0, 0.0, rng.uniform(0.6, 4.0)))
-    wall = rng.randint(-5_000_000, 5_000_000)
-    world.log(host.number, f"clock jumps by {forward:.2f} s, wall clock by {wall} ms")
-    host.clock.jump(forward, wall)
-
-
 async def stall(world: World, rng: random.Random) -> None:
     """Pause the leader for about a second, or jump its clock that far, as after a suspend."""
     leader = leader_of(world)
@@ -201,17 +106,6 @@ async def stall(world: World, rng: random.Random) -> None:
         world.log(leader.number, f"clock jumps by {lasts:.2f} s")
         leader.clock.jump(lasts, 0)
     await trio.sleep(lasts + 0.5)
-
-
-async def transfer(world: World, rng: random.Random, to: int | None = None) -> None:
-    leader = leader_of(world)
-    if leader is None or leader.is_paused or leader.node is None:
-        return
-    to = to or rng.choice([None, *world.hosts])
-    try:
-        leader.node.transfer_leadership(to, lambda result: world.log(leader.number, f"transfer: {result}"))  # type: ignore[arg-type]
-    except JournalError as error:
-        world.log(leader.number, f"transfer to {to} refused: {error}")
 
 
 async def coup(world: World, rng: random.Random) -> None:
@@ -301,7 +195,7 @@ async def outage(world: World, rng: random.Random) -> None:
 
 async def full_disk(world: World, rng: random.Random) -> None:
     """Fill a file system to near its reserve, into the reserve, or completely. Free the space later."""
-    host = _victim(world, rng)
+    host = victim(world, rng)
     life = host.life
     if life is None or life.disk.memory.capacity_bytes is not None:
         return
@@ -311,12 +205,6 @@ async def full_disk(world: World, rng: random.Random) -> None:
     life.disk.memory.capacity_bytes = life.disk.memory.size_bytes() + left
     world.log(host.number, f"{left} bytes are left on the disk, for {lasts:.2f} s")
     world.after(lasts, host.make_space)
-
-
-async def stop(world: World, rng: random.Random) -> None:
-    host = _victim(world, rng)
-    if host.node is not None and not host.is_paused:
-        host.node.stop()
 
 
 KINDS: dict[str, Fault] = {
@@ -346,14 +234,6 @@ KINDS: dict[str, Fault] = {
 }
 
 
-async def _inject_repeatedly(world: World, name: str, fault: Fault, mean_s: float) -> None:
-    rng = world.rng(f"fault/{name}")
-    while world.is_storm:
-        await trio.sleep(rng.expovariate(1 / mean_s))
-        if world.is_storm and not world.is_lull:
-            await fault(world, rng)
-
-
 async def storm(world: World) -> None:
     """Run the fault phase: inject all the faults enabled for this run, for ``storm_s`` seconds."""
     await trio.sleep(2 * world.options.election_timeout_s)  # usually enough to elect a leader first
@@ -362,7 +242,7 @@ async def storm(world: World) -> None:
             for name, fault in KINDS.items():
                 mean_s = getattr(world.options, name)
                 if mean_s > 0:
-                    nursery.start_soon(_inject_repeatedly, world, name, fault, mean_s)
+                    nursery.start_soon(inject_repeatedly, world, name, fault, mean_s)
             if world.options.members_s:
                 nursery.start_soon(operate, world, world.rng("operator"))
             nursery.start_soon(trio.sleep_forever)

@@ -11,7 +11,7 @@ from journal.paxos.changes import changed
 from journal.types import Ballot
 
 if TYPE_CHECKING:
-    from tests.sim.host import Life
+    from synod.testing.sim.machine import Life
     from tests.sim.world import World
 
 

@@ -16,7 +16,7 @@ from journal.connection import NotAdmitted
 from journal.fleet import Fleet
 from journal.status import NodeStatus
 from synod.history.client import RecordedJournal, RecordingClient
-from tests.sim.edge import SimConnection, SimConnector
+from synod.testing.sim.edge import SimConnection, SimConnector
 from tests.sim.scenario_options import FLEET_AFTER_S, FLEET_BEFORE_S
 from tests.sim.world import World
 

@@ -17,7 +17,7 @@ from tests.sim.options import FAULTS
 from tests.sim.workload import connect_client
 
 if TYPE_CHECKING:
-    from tests.sim.host import Host
+    from synod.testing.sim.host import Host
     from tests.sim.world import World
 
 NOTICE_S = 1.5

@@ -10,7 +10,7 @@ from journal.client import connect
 from journal.client.send_window import SendWindow
 from journal.offers import Offer, Put
 from synod.history.client import RecordingClient
-from tests.sim.edge import BALANCER, SimConnector
+from synod.testing.sim.edge import BALANCER, SimConnector
 
 if TYPE_CHECKING:
     from tests.sim.options import Options

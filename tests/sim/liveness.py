@@ -9,11 +9,12 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING
 
+from synod.testing.sim.faults import leader_of
 from tests.sim import members
-from tests.sim.faults import DROPPED_TYPES, leader_of
+from tests.sim.faults import DROPPED_TYPES
 
 if TYPE_CHECKING:
-    from tests.sim.host import Host
+    from synod.testing.sim.host import Host
     from tests.sim.world import World
 
 RULE = "a healthy majority commits"

@@ -16,7 +16,7 @@ from journal.space.work import Steps
 from journal.types import Slot
 
 if TYPE_CHECKING:
-    from tests.sim.host import Life
+    from synod.testing.sim.machine import Life
     from tests.sim.world import World
 
 RULE = "nothing of a slot shows until all of it is folded"

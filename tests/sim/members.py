@@ -18,7 +18,9 @@ from journal.errors import ChangeRefused, JournalError
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote, Remove
 from journal.paxos.membership import Membership
 from journal.types import NodeId
-from tests.sim.host import Host, endpoint
+from synod.testing.sim.faults import leader_of
+from synod.testing.sim.host import Host
+from synod.testing.sim.settings import endpoint
 from tests.sim.workload import connect_client
 
 if TYPE_CHECKING:
@@ -75,7 +77,6 @@ async def _step(world: World, journal: Journal, rng: random.Random) -> None:
 
 
 def _leads(world: World) -> int:
-    from tests.sim.faults import leader_of
 
     leader = leader_of(world)
     return leader.number if leader is not None else 0
@@ -87,7 +88,7 @@ async def _add(world: World, journal: Journal) -> None:
     number = max(world.hosts) + 1
     # A joining node is given the current members only as seeds to contact.
     seeds = Membership(now(world).voters)
-    host = world.hosts[number] = Host(world, number, seeds, joins=True)
+    host = world.hosts[number] = Host(world.network, number, seeds, joins=True)
     host.start()
     await _change(world, journal, AddLearner(NodeId(number), endpoint(number)))
 

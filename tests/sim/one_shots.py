@@ -18,7 +18,7 @@ from journal.connection import NotSent
 from journal.errors import JournalError, NotLeader, Overloaded, SpaceFull
 from journal.offers import EXPIRED, Offer, Put, pack_batch, pack_offer
 from synod.history.client import offer_json, verdict_json
-from tests.sim.edge import SimConnection
+from synod.testing.sim.edge import SimConnection
 from tests.sim.workload import connect_client
 from tests.sim.world import World
 

@@ -11,9 +11,10 @@ import random
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Any
 
+from journal.node import NodeConfig
+from synod.testing.sim.settings import Settings
 from tests.sim.scenario_options import with_scenarios
-
-LULL_PERIOD_S = 2.0
+from tests.sim.small_limits import small_config
 
 FAULTS = (
     *(
@@ -53,16 +54,11 @@ KINDS = ("register", "bank", "counter", "set", "range", "lease", "scan", "many",
 
 
 @dataclass(frozen=True, kw_only=True)
-class Options:
+class Options(Settings):
     """The configuration of one run. Every field can be set with ``--set name=value``."""
 
-    seed: int
-    nodes: int = 3
-    clients: int = 3
     workers: int = 2
     """Concurrent loops of operations in each client."""
-    storm_s: float = 8.0
-    """The duration of the fault phase, in virtual seconds. Afterwards everything is healed."""
     pause_s: float = 0.08
     """The mean pause between two operations of a worker."""
     timeout_s: float = 4.0
@@ -77,7 +73,6 @@ class Options:
     """Names of additional workloads to run (``scenarios.SCENARIOS``), separated by commas."""
 
     # -- the nodes ---------------------------------------------------------------------
-    election_timeout_s: float = 0.5
     window_slots: int = 8
     pipeline_slots: int = 4
     entry_offers: int = 64
@@ -110,88 +105,40 @@ class Options:
     session_idle_revisions: int = 1_000_000
     recent_bytes: int = 8 * 1024 * 1024
 
-    # -- the network: per message ------------------------------------------------------
-    latency_s: float = 0.001
-    link_mbit: float = 0.0
-    """The bandwidth of each link between nodes. If set, the nodes use their default limits and timers."""
-    shared_uplink: bool = False
-    """If true, all links of a node share one uplink of ``link_mbit``."""
     import_bytes: int = 0
     """The size of a bulk import: bytes that an additional client writes all at once."""
-    loss: float = 0.0
-    repeat: float = 0.0
-    reorder: float = 0.0
-    """The fraction of messages delayed by up to ``reorder_s``, so that later ones overtake them."""
-    reorder_s: float = 0.05
-    edge_loss: float = 0.0
-    """The fraction of client requests and responses that are lost."""
-    edge_late: float = 0.0
-    """The fraction of requests that arrive seconds late, after the client has switched nodes."""
-    edge_repeat: float = 0.0
-    """The fraction of clients' batches of offers that arrive twice."""
-    one_address: bool = False
-    """If true, clients reach only a load balancer, so followers must forward their calls to the leader."""
 
     # -- faults: mean seconds between two of a kind; 0: none ---------------------------
-    partition_s: float = 0.0
     picky_s: float = 0.0
     """Mean seconds between periods in which some links drop only certain message types."""
     coup_s: float = 0.0
     """Mean seconds between leadership transfers after which the old leader receives no peer messages."""
     ambush_s: float = 0.0
     """Mean seconds between partitions that isolate the leader just as it proposes an entry."""
-    clog_s: float = 0.0
-    crash_s: float = 0.0
-    crash_leader: float = 0.5
-    """The fraction of crashes that target the leader."""
-    power_s: float = 0.0
-    """Mean seconds between power losses, each of one node, several or all."""
-    sync_error_s: float = 0.0
-    slow_disk_s: float = 0.0
     hung_disk_s: float = 0.0
     client_cut_s: float = 0.0
     """Mean seconds between disconnections of a client, each for about the TTL of its lease."""
-    pause_node_s: float = 0.0
-    clock_jump_s: float = 0.0
     stall_s: float = 0.0
     """Mean seconds between pauses of the leader, longer than a lease's TTL but too brief for an election."""
-    transfer_s: float = 0.0
     compact_s: float = 0.0
-    stop_s: float = 0.0
     outage_s: float = 0.0
     """Mean seconds between outages of one node, so long that its peers trim the log that it needs."""
-    install_crash: float = 0.0
-    """The fraction of snapshot installations that are interrupted by a crash."""
     members_s: float = 0.0
     """Mean seconds between membership changes: adding, removing or replacing a node, possibly the leader."""
     damage_s: float = 0.0
     """Mean seconds between disk corruptions: flipped bits, lost or swapped records, unreadable blocks."""
     wipe_s: float = 0.0
     """Mean seconds between losses of a whole disk."""
-    wiped_returns: bool = False
-    """If true, a wiped node mistakenly restarts under its old id; otherwise it stays down until replaced."""
     put_back_s: float = 0.0
     """Mean seconds between rollbacks of a disk to an earlier copy."""
     full_disk_s: float = 0.0
-    fill_disks_s: float = 0.0
-    """Mean seconds between filling disks, in runs without other faults, where availability is checked too."""
     client_death_s: float = 0.0
-    down_s: float = 0.5
-    """The mean downtime of a crashed node."""
-    disk_s: float = 0.0003
-    """The mean latency of a synced write."""
-    sync_s: float = 0.0
-    """A fixed additional latency of every synced write, which persists after the fault phase."""
-    clock_rates: float = 0.0
-    """The maximum drift of a node's clock rate, as a fraction."""
     spoiled_max: int = 1
     """The total number of nodes whose disks may be lost or corrupted; never more than a minority."""
     keeps_leases: bool = False
     """If true, no renewed lease may expire. Set in runs whose only faults are slow disks or brief pauses."""
     voters_max: int = 5
     """The maximum number of voters that the operator grows the cluster to."""
-    lull: float = 0.0
-    """The fraction of each ``LULL_PERIOD_S`` without new faults, so that the cluster makes progress."""
     power_at_the_end: bool = False
     """If true, all nodes lose power once more after the fault phase."""
     liveness: bool = False
@@ -200,6 +147,9 @@ class Options:
     @property
     def is_faultless(self) -> bool:
         return not (self.liveness or self.slow_disk_s or any(getattr(self, name) for name in FAULTS))
+
+    def node_config(self, number: int) -> NodeConfig:
+        return super().node_config(number) if self.link_mbit else small_config(self, number)
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self)

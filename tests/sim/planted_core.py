@@ -29,8 +29,8 @@ from journal.space.work import Steps
 from journal.storage import Write
 from journal.storage.records import CURRENT, STATE, family_end
 from journal.types import Ballot, Slot
+from synod.testing.sim.disk import SimDisk
 from tests.journal.paxos.planted import BUGS
-from tests.sim.disk import SimDisk
 from tests.sim.hunt import core_mutant, mutant, only
 from tests.sim.options import only_stalls
 

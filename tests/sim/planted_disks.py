@@ -27,7 +27,7 @@ from journal.storage import Reader, Write
 from journal.storage.log import LogStore
 from journal.storage.records import CURRENT, SESSION, SPACE_FAMILIES, family_end
 from journal.types import NodeId, Revision, Slot
-from tests.sim.disk import SimDisk
+from synod.testing.sim.disk import SimDisk
 from tests.sim.hunt import core_mutant, mutant, only
 from tests.sim.options import only_slow_disks
 from tests.sim.watch import Watch

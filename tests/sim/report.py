@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import textwrap
 
+from synod.testing.sim.agenda import Line
 from tests.sim.run import Result
-from tests.sim.world import Line
 
 COLUMN_WIDTH = 34
 LINES_SHOWN = 120

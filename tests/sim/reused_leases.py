@@ -10,7 +10,7 @@ import trio
 from journal.errors import JournalError
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, Put
 from synod.history.client import RecordingClient
-from tests.sim.edge import SimConnection
+from synod.testing.sim.edge import SimConnection
 from tests.sim.workload import connect_client
 from tests.sim.world import World
 

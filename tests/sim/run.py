@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -22,8 +22,7 @@ import journal.space.sessions
 import journal.space.spans
 import journal.space.versions
 from journal.client import ClientConfig, Journal, OfferRejected, OfferUnknown, connect
-from journal.connection import LOCAL, Connection
-from journal.connection_local import LocalConnection
+from journal.connection import LOCAL
 from journal.errors import JournalError, RecordDamaged, SpaceFull, StorageError
 from journal.intake.footprint import ROWS_TOGETHER
 from journal.node import Node
@@ -33,20 +32,15 @@ from journal.types import Revision
 from synod.history.check import check
 from synod.history.client import record_json, record_tail, text
 from synod.history.format import HistoryInvalid
-from tests.sim import determinism, faults, imports, liveness, members
-from tests.sim.finality import Finality
-from tests.sim.host import Host, membership_of
-from tests.sim.network import Network
+from synod.testing.sim import determinism
+from synod.testing.sim.agenda import Line, Violation
+from synod.testing.sim.edge import DirectConnector, direct_connection
+from synod.testing.sim.host import Host
+from tests.sim import faults, imports, liveness, members
 from tests.sim.options import Options
-from tests.sim.recorder import MemoryRecorder
 from tests.sim.scenarios import run_scenarios
-from tests.sim.watch import Watch
 from tests.sim.workload import client_config, run_client
-from tests.sim.world import Line, Violation, World
-
-MEASURE_S = 0.1
-VIRTUAL_S_MAX = 2_000.0
-"""A run that has not ended after this many virtual seconds is considered hung."""
+from tests.sim.world import World
 
 
 @dataclass(slots=True)
@@ -78,7 +72,7 @@ def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> 
     virtual_s = 0.0
     with _format(options):
         try:
-            virtual_s = determinism.run(options.seed, partial(_main, world))
+            virtual_s = determinism.run(options.seed, partial(world.run, partial(_run_phases, world)))
         except Exception as error:  # from the client library, trio or the simulator
             text = "".join(traceback.format_exception(error)[-12:])
             world.violations.append(Violation(0.0, "a run ends without an exception", f"{error!r}\n{text}"))
@@ -125,42 +119,6 @@ def _format(options: Options) -> Iterator[None]:
             setattr(module, name, value)
 
 
-async def _main(world: World) -> float:
-    began = trio.current_time()
-    world.network = Network(world)
-    world.watch = Watch(world)
-    world.finality = Finality(world)
-    world.recorder = MemoryRecorder(world.clock_ns, keep_events=world.records_details)
-    membership = membership_of(world.options)
-    world.watch.memberships.append((1, membership))
-    try:
-        with world.scope:
-            world.at(VIRTUAL_S_MAX, lambda: world.violate("a run ends", f"not after {VIRTUAL_S_MAX:g} s"))
-            async with trio.open_nursery() as nursery:
-                world.nursery = nursery
-                nursery.start_soon(world.run_agenda)
-                nursery.start_soon(_measure, world)
-                for number in range(1, world.options.nodes + 1):
-                    world.hosts[number] = Host(world, number, membership)
-                for host in world.hosts.values():
-                    host.start()
-                try:
-                    await _run_phases(world)
-                finally:  # or a shielded write would hide the exception behind a hang
-                    world.end()
-    except BaseException as error:
-        if not world.violations:
-            raise
-        world.log(0, f"ended by {error!r}")
-    return trio.current_time() - began
-
-
-async def _measure(world: World) -> None:
-    while True:
-        await trio.sleep(MEASURE_S)
-        world.watch.measure()
-
-
 async def _run_phases(world: World) -> None:
     options = world.options
     stop = trio.Event()
@@ -175,7 +133,7 @@ async def _run_phases(world: World) -> None:
         stop.set()
         if options.liveness:
             await _commit_with_a_majority(world)
-        await heal(world)
+        world.heal()
     world.log(0, "the clients are done")
     await _converge(world, "after the storm")
     if options.power_at_the_end:
@@ -228,24 +186,6 @@ async def _clients(world: World, number: int, stop: trio.Event) -> None:
         place -= options.clients
 
 
-async def heal(world: World, faulty: Sequence[Host] = ()) -> None:
-    """Repair everything at once, except the ``faulty`` nodes and their links."""
-    world.is_storm = False
-    numbers = [host.number for host in faulty]
-    world.log(0, f"HEALED, except {numbers}" if faulty else "HEALED")
-    world.network.heal(numbers)
-    for host in world.hosts.values():
-        host.stays_faulty = host in faulty
-        if host.stays_faulty:
-            continue
-        host.resume()
-        host.make_space()
-        host.is_in_outage = False
-        if host.life is not None:
-            host.life.disk.heal()
-        host.start_if_down()
-
-
 def needed(world: World) -> list[Host]:
     """Return the nodes that must work after healing: the members that have not lost their data."""
     numbers = members.now(world).nodes
@@ -257,21 +197,6 @@ def needed(world: World) -> list[Host]:
 
 
 # -- after healing ---------------------------------------------------------------------------------
-
-
-class _DirectConnector:
-    """A connector that reaches the nodes without the simulated network, and so without faults."""
-
-    def __init__(self, world: World) -> None:
-        self._world = world
-
-    async def connect(self, endpoint: str) -> Connection:
-        await trio.lowlevel.checkpoint()
-        host = next(host for host in self._world.hosts.values() if host.is_at(endpoint))
-        return LocalConnection(endpoint, partial(_node_of, host))
-
-    async def aclose(self) -> None:
-        await trio.lowlevel.checkpoint()
 
 
 def _progress_limit_s(options: Options) -> float:
@@ -291,7 +216,7 @@ def _connect_directly(world: World, name: str) -> connect:
         client_config(options), timeout_s=_progress_limit_s(options), attempt_timeout_s=attempt_s
     )
     endpoints = [host.endpoint for host in needed(world)]
-    return connect(endpoints, connector=_DirectConnector(world), config=config, rng=world.rng(name))
+    return connect(endpoints, connector=DirectConnector(world), config=config, rng=world.rng(name))
 
 
 async def _commit_with_a_majority(world: World) -> None:
@@ -299,7 +224,7 @@ async def _commit_with_a_majority(world: World) -> None:
     series is longer than a lagging follower can accept without catching up."""
     options, rng = world.options, world.rng("liveness")
     minority = liveness.choose_minority(world, rng)
-    await heal(world, minority)
+    world.heal(minority)
     for host in minority:
         liveness.add_lasting_faults(world, host, rng)
     limit = _progress_limit_s(options)
@@ -418,7 +343,7 @@ async def _record_node(world: World, host: Host) -> None:
     assert node is not None
     last = int(node.space.revision)
     name = f"end-of-node-{host.number}"
-    connection = LocalConnection(host.endpoint, partial(_node_of, host))
+    connection = direct_connection(host)
     await record_tail(
         connection,
         recorder,
@@ -439,10 +364,6 @@ async def _record_node(world: World, host: Host) -> None:
         items += [[text(key), record_json(record)] for key, record in page.items]
         start = page.next_key
     recorder.complete(name, number, revision=last, items=items, next=None)
-
-
-def _node_of(host: Host) -> Node | None:
-    return None if host.is_paused else host.node
 
 
 def _check_history(world: World, result: Result) -> None:
@@ -489,7 +410,7 @@ def _counts(world: World) -> dict[str, int]:
     return {
         **seen,
         "sent": world.network.sent,
-        "delivered": world.network.delivered,
+        "delivered": world.network.streams.delivered,
         "slots": world.watch.applied,
         "revisions": len(world.watch.commits),
         "lives": sum(host.lives for host in world.hosts.values()),

@@ -11,13 +11,13 @@ import pytest
 import trio
 
 from journal.intake import admission, rewrites
+from synod.testing.sim import determinism
+from synod.testing.sim.agenda import Line, Violation
 from tests.harness.sets import in_ci
-from tests.sim import determinism
 from tests.sim.cli import main, replay_command
 from tests.sim.options import KINDS, Options, draw, only_full_disks
 from tests.sim.report import columns, failure
 from tests.sim.run import Result, simulate
-from tests.sim.world import Line, Violation
 
 ROOT = Path(__file__).resolve().parents[2]
 SEEDS = range(1, 13)

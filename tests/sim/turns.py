@@ -21,7 +21,7 @@ from journal.space.work import OPERATION, UNKNOWN, Steps, work_of
 if TYPE_CHECKING:
     from journal.node import Node
     from journal.space import Folded
-    from tests.sim.host import Life
+    from synod.testing.sim.machine import Life
     from tests.sim.world import World
 
 RULE = "no turn of a node grows with what waits for it"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 import msgpack
+import trio
 
 from journal.client.leases import Lease, sure_s
 from journal.commits import Commit, commits, interest
@@ -34,15 +35,19 @@ from journal.space.work import Steps
 from journal.storage.records import ACCEPTED, PROMISED, number_key
 from journal.types import Ballot, NodeId, Revision, Slot
 from synod.history.client import commit_json
+from synod.testing.sim.observer import Observer
+from synod.testing.sim.world import membership_of
 from tests.sim.long_folds import LongFolds
 from tests.sim.scenario_options import scenarios_of
 from tests.sim.turns import TurnBudgetChecker, congest, set_small_budgets
 
 if TYPE_CHECKING:
     from journal.node import Node
-    from tests.sim.host import Host, Life
+    from synod.testing.sim.host import Host
+    from synod.testing.sim.machine import Life
     from tests.sim.world import World
 
+MEASURE_S = 0.1
 _BALLOT_BYTES = 12
 _RECORD_OVERHEAD_BYTES = 128
 """No stored version in a run is longer than its value by more than this."""
@@ -84,10 +89,11 @@ class Deletions:
         return 2 * (self._count + self._replayed[number])
 
 
-class Watch:
+class Watch(Observer):
     """Checks the invariants that must hold at every moment."""
 
     def __init__(self, world: World) -> None:
+        super().__init__()
         self._world = world
         self.values: dict[int, bytes] = {}
         """The entry of each slot, as first folded by any node."""
@@ -104,12 +110,10 @@ class Watch:
         self.live_keys: set[bytes] = set()
         """The keys that exist after the last of ``commits``."""
         self._deletions = Deletions()
-        self.memberships: list[tuple[int, Membership]] = []
+        self.memberships: list[tuple[int, Membership]] = [(1, membership_of(world.options))]
         """Pairs of (first slot in effect, membership) from the folded entries, oldest first."""
         self.leases: dict[int, Lease] = {}
         """Leases that clients hold: the production client's own objects."""
-        self.grants: dict[int, int] = {}
-        """The grant revision of each existing lease."""
         self._holders: dict[str, Held] = {}
         """The clients that are currently in the lock's critical section."""
         self._fencing_token = 0
@@ -127,6 +131,10 @@ class Watch:
     # -- node startup ----------------------------------------------------------------------
 
     def started(self, life: Life) -> None:
+        self._check_start(life)
+        self._world.finality.started(life)
+
+    def _check_start(self, life: Life) -> None:
         node, number = life.node, life.host.number
         space = node.space
         known = self.chains.get(space.applied)
@@ -452,6 +460,11 @@ class Watch:
                 self._world.violate("the index lists the live keys", f"node {node.config.node}: {span}")
 
     # -- memory ---------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        while True:
+            await trio.sleep(MEASURE_S)
+            self.measure()
 
     def measure(self) -> None:
         """Check that every node's queues and buffers are within their configured limits."""

@@ -33,11 +33,12 @@ from journal.space import spans
 from journal.types import Revision
 from synod.history.client import RecordingClient, commit_json, record_json, text
 from synod.history.record import Recorder
-from tests.sim.edge import BALANCER, SimConnection, SimConnector
-from tests.sim.host import endpoint, limits_of
+from synod.testing.sim.edge import BALANCER, SimConnection, SimConnector
+from synod.testing.sim.settings import endpoint
 from tests.sim.long_folds import BULK_KEYS
 from tests.sim.options import KINDS, Options
 from tests.sim.scenario_options import scenarios_of
+from tests.sim.small_limits import limits_of
 from tests.sim.world import World
 
 REGISTERS = [b"register/%d" % i for i in range(4)]

@@ -26,7 +26,7 @@ from agent.docker.api import (
     DockerRefused,
     DockerTimeout,
 )
-from tests.sim.determinism import Alarm, sleep
+from synod.testing.sim.determinism import Alarm, sleep
 
 LIMITS_S = {"create": CREATE_S_MAX, "start": START_S_MAX, "add_image": IDLE_S_MAX}
 FIRST_CHECK_S = 10

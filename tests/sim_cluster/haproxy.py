@@ -8,7 +8,7 @@ import trio
 from balancer.counts import Counts, added
 from balancer.haproxy import Running
 from balancer.slots import Slot
-from tests.sim.determinism import sleep
+from synod.testing.sim.determinism import sleep
 
 ROUND_S, REQUESTS = 4, 200
 REQUEST_S = 3

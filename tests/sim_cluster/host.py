@@ -14,7 +14,7 @@ import trio
 
 from agent.docker.runtime import DockerRuntime
 from agent.host.tars import TarReader
-from tests.sim.determinism import sleep
+from synod.testing.sim.determinism import sleep
 
 THREAD_S = 0.001
 HOST = ContextVar("host", default=None)

@@ -9,7 +9,7 @@ from math import inf
 
 import trio
 
-from tests.sim.determinism import sleep
+from synod.testing.sim.determinism import sleep
 from tests.sim_cluster.work import DATABASE, FRONT, PERIOD_S, SCHEDULE, SERVICE_CPU, TEAMS, VOLUME
 
 GRACE_S = 60

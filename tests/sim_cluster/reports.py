@@ -7,8 +7,8 @@ import trio
 from cluster.autoscaling import built_in
 from cluster.status.health import State, running_count, service_health
 from cluster.status.volume_rows import volume_rows
+from synod.testing.sim.determinism import sleep
 from tests.agent.world import CLUSTER
-from tests.sim.determinism import sleep
 from tests.sim_cluster.work import DATABASE, SCHEDULE, VOLUME
 
 REPORTED_WITHIN_S = 180

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 import structlog
 import trio
 
-from tests.sim import determinism
+from synod.testing.sim import determinism
 from tests.sim_cluster import faults, work
 from tests.sim_cluster.judge import Judge
 from tests.sim_cluster.reports import Reports

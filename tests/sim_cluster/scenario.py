@@ -5,7 +5,7 @@ import random
 import trio
 
 from cluster.autoscaling import built_in
-from tests.sim import determinism
+from synod.testing.sim import determinism
 from tests.sim_cluster import faults
 from tests.sim_cluster.site import running_site
 from tests.sim_cluster.work import WantedService, Work

@@ -12,10 +12,10 @@ from api.cloudwatch.health_alarms import HealthAlarms
 from cluster.controller.runtime import Runtime
 from cluster.feed import share
 from journal.security.vault import Vault
+from synod.testing.sim.determinism import hurry, sleep
 from tests.agent.world import World
 from tests.api.virtual import api_process
 from tests.journal.node.cluster import Cluster
-from tests.sim.determinism import hurry, sleep
 from tests.sim_cluster.host import Host, hide_host
 from tests.sim_cluster.machine import Machine
 from tests.sim_cluster.network import Process

@@ -56,7 +56,7 @@ from journal.snapshots.serve import SnapshotPart
 from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
 from journal.versions import Record
-from tests.sim.determinism import sleep
+from synod.testing.sim.determinism import sleep
 
 LATENCY_S = 0.001
 

@@ -20,8 +20,8 @@ from cluster.records import Cluster
 from journal import recipes
 from journal.client import Lease, LeaseLost, OfferUnknown, SnapshotPage, Unavailable
 from journal.offers import Delete, LeaseRevoke, Offer, Put
+from synod.testing.sim import determinism
 from tests.harness.sets import in_ci
-from tests.sim import determinism
 
 from .fake import FakeCluster, FakeConnection, Fault, client
 

@@ -30,7 +30,7 @@ from journal.status import LinkStatus
 from journal.storage import Storage
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision
-from tests.sim.determinism import Alarm, sleep
+from synod.testing.sim.determinism import Alarm, sleep
 
 LATENCY_S = 0.001
 POLL_S = 0.01

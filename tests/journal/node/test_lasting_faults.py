@@ -15,10 +15,10 @@ from journal.paxos.messages import Envelope, Forward, Heartbeat, Learned
 from journal.rpc.etcd.members import Members
 from journal.storage.memory import MemoryStorage
 from synod.local.view import NodeView, what_is_missing
+from synod.testing.sim.determinism import sleep
 from tests.harness.sets import long
 from tests.journal.node.cluster import Cluster, barrier, put, submit, until_members_are_proposed
 from tests.journal.node.test_node import call
-from tests.sim.determinism import sleep
 from tests.support.journal.timers import timers as timers
 
 

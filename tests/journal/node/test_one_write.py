@@ -15,9 +15,9 @@ from journal.node.inbox import DEFERRED_REPLIES_MAX
 from journal.node.loop import DEFERRED_BYTES_MAX, DEFERRED_SLOTS_MAX
 from journal.offers import pack_batch, pack_offer
 from journal.paxos.messages import Accepted, Envelope, Heartbeat
+from synod.testing.sim.determinism import sleep
 from tests.journal.node import cluster as harness
 from tests.journal.node.cluster import LATENCY_S, barrier, put, running, submit
-from tests.sim.determinism import sleep
 
 WRITES = 100
 

@@ -14,7 +14,7 @@ from journal.errors import Unavailable
 from synod.cli.common import Target, load_state, loading, with_journal
 from synod.cli.failures import CommandFailed
 from synod.cli.in_process import _Local
-from tests.sim.determinism import jumping_clock
+from synod.testing.sim.determinism import jumping_clock
 
 TARGET = Target(("a:1",), None, 10, False)
 

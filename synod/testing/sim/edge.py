@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import trio
 
@@ -24,10 +24,9 @@ from journal.snapshots.serve import SnapshotPart
 from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
 from synod.history.report import Rule
-
-if TYPE_CHECKING:
-    from tests.sim.host import Host, Life
-    from tests.sim.world import World
+from synod.testing.sim.host import Host
+from synod.testing.sim.machine import Life
+from synod.testing.sim.world import World
 
 T = TypeVar("T")
 
@@ -377,3 +376,22 @@ class SimConnector:
 
     async def aclose(self) -> None:
         await trio.lowlevel.checkpoint()
+
+
+class DirectConnector:
+    """A connector that reaches the nodes without the simulated network, and so without faults."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+
+    async def connect(self, endpoint: str) -> Connection:
+        await trio.lowlevel.checkpoint()
+        host = next(host for host in self._world.hosts.values() if host.is_at(endpoint))
+        return direct_connection(host, endpoint)
+
+    async def aclose(self) -> None:
+        await trio.lowlevel.checkpoint()
+
+
+def direct_connection(host: Host, endpoint: str = "") -> LocalConnection:
+    return LocalConnection(endpoint or host.endpoint, lambda: None if host.is_paused else host.node)

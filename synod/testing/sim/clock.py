@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import trio
 
-if TYPE_CHECKING:
-    from tests.sim.world import World
+from synod.testing.sim.agenda import Agenda
 
 
 class SimClock:
     """Implements ``journal.ports.Clock`` on the simulator's virtual time, running ``rate`` times as fast."""
 
-    def __init__(self, world: World, rate: float, wall_offset_ms: int) -> None:
+    def __init__(self, world: Agenda, rate: float, wall_offset_ms: int) -> None:
         self.rate = rate
         self._world = world
         self._jumped = 0.0

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from journal.paxos.messages import Envelope, message_bytes
 from journal.rpc.http2.on_asyncio import UNSENT_BYTES, UNWRITTEN_BYTES
 from journal.rpc.peers.send_queue import SendQueue
-
-if TYPE_CHECKING:
-    from tests.sim.host import Life
+from journal.types import NodeId
+from synod.testing.sim.machine import Life
 
 SOCKET_BYTES = UNSENT_BYTES + UNWRITTEN_BYTES + 64 * 1024
 """Bytes that socket and router buffers take from the queue before the link has carried them."""
@@ -59,5 +57,5 @@ class ThinLink:
                 self._free_at += RECOVERY_ROUND_TRIPS * 2 * world.options.latency_s
             if part == parts - 1:
                 for message in messages:
-                    envelope = Envelope(self._life.host.number, self._to, message)
+                    envelope = Envelope(NodeId(self._life.host.number), NodeId(self._to), message)
                     world.at(self._free_at, partial(self._transmit, envelope))

@@ -5,31 +5,40 @@ If the machine dies while a batch is being written, the outcome is random: the b
 disk without having been acknowledged, or be missing (a batch is never torn: LevelDB's log has
 a checksum per batch, and drops a torn one). A full disk fails the write that does not fit.
 
-``tests.sim.damage`` corrupts data at rest, as ``tests.journal.paxos.damage`` does for the Paxos core: bits
-flip, and records are lost or swapped. A bad block is worse than a lost record: LevelDB checksums
-its blocks, so the read fails.
+A bad block is worse than a lost record: LevelDB checksums its blocks, so the read fails.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import trio
 
 from journal.errors import StorageFailed
 from journal.storage import T, View, Write
 from journal.storage.memory import MemoryStorage
+from synod.testing.sim.agenda import Agenda
 
-if TYPE_CHECKING:
-    from tests.sim.host import Host
+
+class Owner(Protocol):
+    """The machine that a disk is in."""
+
+    world: Agenda
+    number: int
+    bad_block: tuple[bytes, bytes] | None
+
+    @property
+    def is_paused(self) -> bool: ...
+
+    async def wait_resumed(self) -> None: ...
 
 
 class SimDisk:
     """Implements ``journal.storage.Storage`` for one process lifetime (``Life``) of a node."""
 
-    def __init__(self, memory: MemoryStorage, host: Host, rng: random.Random) -> None:
+    def __init__(self, memory: MemoryStorage, host: Owner, rng: random.Random) -> None:
         self.memory = memory
         self._host = host
         self._rng = rng
@@ -92,7 +101,7 @@ class SimDisk:
         if not self._unhung.is_set():
             await self._unhung.wait()
         while self._host.is_paused and not self._dead.is_set():
-            await self._host.wait_resumed(self._dead)
+            await self._host.wait_resumed()
         if self._dead.is_set():
             raise StorageFailed("the machine is gone")
         if sync and self.fails_next_sync:

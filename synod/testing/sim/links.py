@@ -9,16 +9,13 @@ reopened.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from journal.errors import JournalError, WrongCluster
 from journal.paxos.messages import Envelope
 from journal.types import NodeId
-
-if TYPE_CHECKING:
-    from tests.sim.host import Life
-    from tests.sim.network import Network
+from synod.testing.sim.machine import Life
+from synod.testing.sim.observer import Observer
 
 REFUSED_RETRY_S = 1.0
 """The delay before a refused stream is opened again. Shorter than in production, because runs are short."""
@@ -40,8 +37,9 @@ class Stream:
 class Streams:
     """All peer streams of a run."""
 
-    def __init__(self, network: Network) -> None:
-        self._network = network
+    def __init__(self, watch: Observer) -> None:
+        self._watch = watch
+        self.delivered = 0
         self._streams: dict[tuple[int, int], dict[tuple[int, int], Stream]] = {}
         """By (sender, receiver), then by their restart counts: a dead process's messages may arrive."""
 
@@ -58,11 +56,11 @@ class Streams:
                 return
             stream = pair[sender.number, to.number] = Stream()
         if stream.is_open:
-            self._network.delivered += 1
+            self.delivered += 1
             assert to.deliver is not None
             to.deliver(envelope)
             return
-        now = self._network.now
+        now = to.host.world.now
         if now < stream.retry_at:
             if len(stream.waiting) < WAITING_MAX and stream.missing:
                 stream.waiting.append(envelope)
@@ -96,40 +94,14 @@ class Streams:
             stream.missing -= 1
             if stream.missing or not (sender.is_alive and to.is_alive) or to.deliver is None:
                 return
-            self._network.world.watch.admitted_peer(sender, to)
+            self._watch.admitted_peer(sender, to)
             stream.is_open = True
             if sender.node.member_endpoint:
                 to.callers.add(sender.host.number)
             sender.node.peer_refused(NodeId(to.host.number), None)
             for envelope in stream.waiting:
-                self._network.delivered += 1
+                self.delivered += 1
                 to.deliver(envelope)
             stream.waiting.clear()
 
         return admitted
-
-
-class SimTransport:
-    """Implements ``journal.ports.Transport`` for one process lifetime of a node."""
-
-    def __init__(self, network: Network, life: Life) -> None:
-        self._network = network
-        self._life = life
-        self._members: frozenset[int] | None = None
-
-    def start(self, deliver: Callable[[Envelope], None], hung_up: Callable[[NodeId], None]) -> None:
-        self._life.deliver = deliver
-        self._life.hung_up = hung_up
-
-    def send(self, envelopes: Sequence[Envelope]) -> None:
-        peers, callers = self._life.peers, self._life.callers
-        known = [envelope for envelope in envelopes if envelope.to in peers or envelope.to in callers]
-        self._network.post(self._life, known)
-
-    def set_peers(self, endpoints: Mapping[NodeId, str]) -> None:
-        members = frozenset(int(node) for node in endpoints)
-        if self._members is not None:
-            for node in sorted(members ^ self._members):
-                self._network.streams.close(node, self._life)
-        self._members = members
-        self._life.peers = dict(endpoints)

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import random
 import traceback
-from collections.abc import Callable
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
 from journal.errors import DataFolderError, RecordDamaged, StorageError, VoteLost
-from journal.limits import Limits
-from journal.node import Node, NodeConfig
-from journal.paxos.config import PaxosConfig
-from journal.paxos.membership import Member, Membership
-from journal.paxos.messages import Envelope
+from journal.node import Node
+from journal.paxos.membership import Membership
 from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.status import LinkStatus
 from journal.storage.identity import Identity, identity_write, read_identity
@@ -35,12 +31,11 @@ from journal.storage.records import (
     number_key,
 )
 from journal.types import NodeId
-from tests.sim.clock import SimClock
-from tests.sim.disk import SimDisk
-from tests.sim.driver import SimDriver
-from tests.sim.links import SimTransport
-from tests.sim.options import Options
-from tests.sim.world import SimLog, World
+from synod.testing.sim.disk import SimDisk
+from synod.testing.sim.driver import SimDriver
+from synod.testing.sim.machine import Life, Machine
+from synod.testing.sim.network import Network, SimTransport
+from synod.testing.sim.settings import endpoint
 
 REBUILDS_MAX = 3
 REPAIRABLE = (ACCEPTED, IDENTIFIER, PROMISED, PROMISED_COPY)
@@ -48,40 +43,18 @@ REPAIRABLE = (ACCEPTED, IDENTIFIER, PROMISED, PROMISED_COPY)
 NO_BUG = "no task of a node dies of a bug"
 
 
-class Life:
-    """One lifetime of a node's process, from start to exit."""
+class Host(Machine):
+    """A machine that starts its node from its disk, and restarts it after a crash."""
 
-    def __init__(self, host: Host, number: int, disk: SimDisk) -> None:
-        self.host = host
-        self.number = number
-        self.disk = disk
-        self.is_alive = True
-        self.is_ready = False
-        """True once the ``Node`` is constructed. That may first need a corrupt key space to be rebuilt."""
-        self.node: Node
-        self.scope = trio.CancelScope()
-        self.deliver: Callable[[Envelope], None] | None = None
-        self.hung_up: Callable[[NodeId], None] = lambda _node: None
-        self.peers: dict[NodeId, str] = {}
-        self.callers: set[int] = set()
-        """Peers that opened a stream and gave their address. They can be answered even if not members."""
-
-
-class Host:
-    """A simulated machine: a disk, a clock, and a node process that can be started, paused and killed."""
-
-    def __init__(self, world: World, number: int, told: Membership, *, joins: bool = False) -> None:
+    def __init__(self, network: Network, number: int, told: Membership, *, joins: bool = False) -> None:
         """``told`` is the initial membership or, if the node ``joins`` a cluster, the peers to contact."""
-        self.world = world
-        self.number = number
+        super().__init__(network.world, number)
+        self._network = network
         self.endpoint = endpoint(number)
         self.told = told
         self.joins = joins
         self.memory = MemoryStorage()
-        self.life: Life | None = None
         self.lives = 0
-        self.is_disk_damaged = False
-        """True if this host's disk was corrupted or lost. That happens to at most a minority of the hosts."""
         self.is_old_copy = False
         """True if this host's disk was rolled back to an earlier copy."""
         self.is_lost = False
@@ -90,20 +63,8 @@ class Host:
         """True if this node was removed from the membership and shut down."""
         self.is_in_outage = False
         """True during a long outage, in which the node is not restarted automatically."""
-        self.stays_faulty = False
-        """True if this host is in the minority whose faults are not healed (``liveness.py``)."""
-        self.bad_block: tuple[bytes, bytes] | None = None
-        """The first and last key of an unreadable block."""
         self.earlier_accepted: list[dict[bytes, bytes]] = []
         """Copies of the durable accepted values, taken before each corruption or loss of the disk."""
-        self._resumed: trio.Event | None = None
-        self._held: list[Callable[[], None]] = []
-        self._rng = world.rng(f"host/{number}")
-        spread = world.options.clock_rates
-        rate = 1.0 + self._rng.uniform(-spread, spread)
-        self.clock = SimClock(world, rate, self._rng.randrange(0, 1_000_000))
-        self.config = node_config(world.options, number)
-        self.incarnation = b""
         self.incarnations = 0
         self._make_folder()
 
@@ -113,16 +74,6 @@ class Host:
         self.incarnation = self._rng.randbytes(INCARNATION_BYTES)
         identity = Identity("sim", NodeId(self.number), self.incarnation, self.told, self.joins)
         self.memory.write_now([identity_write(identity)], sync=True)
-
-    @property
-    def node(self) -> Node | None:
-        """The running node, or None while it is down or starting."""
-        life = self.life
-        return life.node if life is not None and life.is_ready else None
-
-    @property
-    def is_up(self) -> bool:
-        return self.life is not None and self.life.is_ready
 
     @property
     def has_lost_promises(self) -> bool:
@@ -207,10 +158,10 @@ class Host:
         life.node = Node(
             self.config,
             storage=disk,
-            transport=SimTransport(world.network, life),
+            transport=SimTransport(self._network, life),
             clock=self.clock,
             rng=random.Random(self._rng.getrandbits(64)),
-            log=cast("FilteringBoundLogger", SimLog(world, self.number)),
+            log=cast("FilteringBoundLogger", SimLog(self)),
             membership=identity.first,
             incarnation=identity.incarnation,
             driver=SimDriver(life),
@@ -219,12 +170,11 @@ class Host:
         life.is_ready = True
         applied, promised = life.node.space.applied, life.node.parts.core.ballot
         world.log(self.number, f"START applied={applied} promised={promised}")
-        world.watch.started(life)
-        world.finality.started(life)
+        self._network.watch.started(life)
 
     def _links(self) -> dict[NodeId, LinkStatus]:
         link = LinkStatus(connected=True, heard_ago_s=0.0, round_trip_s=2 * self.world.options.latency_s)
-        return {NodeId(number): link for number in self.world.hosts if number != self.number}
+        return {NodeId(number): link for number in self._network.hosts if number != self.number}
 
     @staticmethod
     def _unready(life: Life) -> None:
@@ -259,7 +209,7 @@ class Host:
         self.life = None
         self.memory = life.disk.die(power=power)
         if not power:  # if only the process died, the kernel closes its connections
-            self.world.network.hang_up(self.number)
+            self._network.hang_up(self.number)
         self.resume()
         if back_in:
             self.restart_later()
@@ -272,6 +222,19 @@ class Host:
         self.world.log(self.number, "POWER LOST" if power else "KILLED")
         self._gone(life, power=power, back_in=False)
         life.scope.cancel()
+
+    def maybe_crash_install(self) -> None:
+        """Maybe crash the node, which has just begun to install a snapshot."""
+        world = self.world
+        rng = world.rng(f"install/{self.number}/{trio.current_time()}")
+        if world.is_storm and rng.random() < world.options.install_crash:
+
+            def crash(power: bool = rng.random() < 0.7) -> None:
+                if self.is_up and world.is_storm:
+                    self.kill(power=power)
+                    self.restart_later()
+
+            world.after(rng.random() * 3 * world.options.disk_s, crash)
 
     def wipe(self) -> None:
         """Replace the disk with an empty one. The node must be down."""
@@ -319,118 +282,25 @@ class Host:
         """Return whether ``place`` is this host's address. A move changes only the port, which is ignored."""
         return place.partition(":")[0] == self.endpoint.partition(":")[0]
 
-    # -- pauses ----------------------------------------------------------------------------
 
-    @property
-    def is_paused(self) -> bool:
-        return self._resumed is not None
+class SimLog:
+    """A stand-in for structlog's logger, which writes a node's events to its column of the run's log."""
 
-    def pause(self) -> None:
-        """Suspend the process: no message is delivered, no write completes, no timer fires."""
-        if self.life is not None and self._resumed is None:
-            self._resumed = trio.Event()
-            self.clock.pause()
-            self.world.log(self.number, "PAUSED")
+    def __init__(self, host: Host) -> None:
+        self._host, self._world = host, host.world
 
-    def end_pause(self) -> None:
-        if not self.stays_faulty:
-            self.resume()
+    def _write(self, event: str, **fields: Any) -> None:
+        described = " ".join(f"{name}={value}" for name, value in fields.items())
+        self._world.log(self._host.number, f"{event} {described}".rstrip())
+        if event == "snapshot.installing":
+            self._host.maybe_crash_install()
+        elif event == "peer.violation":
+            self._world.violate("a correct node is never taken for a wrong one", described)
 
-    def resume(self) -> None:
-        if self._resumed is None:
-            return
-        self._resumed.set()
-        self._resumed = None
-        self.world.log(self.number, "RESUMED")
-        held, self._held = self._held, []
-        for act in held:
-            act()
-        self.clock.resume()
+    debug = info = warning = error = _write
 
-    def hold(self, act: Callable[[], None]) -> None:
-        """Defer ``act`` until the node resumes."""
-        self._held.append(act)
-
-    async def wait_resumed(self, or_else: trio.Event | None = None) -> None:
-        resumed = self._resumed
-        if resumed is None:
-            return
-        if or_else is None:
-            await resumed.wait()
-            return
-        # ``resume`` is called when the node dies, too: one event is enough.
-        await resumed.wait()
-
-
-def endpoint(number: int) -> str:
-    return f"node-{number}:7400"
-
-
-def membership_of(options: Options) -> Membership:
-    return Membership(
-        tuple(Member(NodeId(number), endpoint(number)) for number in range(1, options.nodes + 1))
-    )
-
-
-def limits_of(options: Options) -> Limits:
-    if options.link_mbit:
-        return Limits()
-    return Limits(
-        value_bytes_max=4096,
-        offer_bytes_max=8192,
-        batch_offers_max=options.entry_offers,
-        batch_bytes_max=32768,
-        entry_offers_max=options.entry_offers,
-        entry_bytes_max=40000,
-        window_slots_max=options.window_slots,
-        offers_inflight_max=options.offers_inflight,
-        reads_inflight_max=options.reads_inflight,
-        learn_bytes_max=options.learn_bytes,
-        scan_keys_max=options.scan_keys,
-        tail_message_bytes_max=options.tail_message_bytes,
-        tail_recent_bytes_max=options.tail_recent_bytes,
-        space_cache_records_max=options.cache_records,
-        log_slots_retained=options.log_slots_retained,
-        log_reach_bytes=options.log_reach_bytes,
-        late_bytes=options.late_bytes,
-        log_trim_step_slots=options.log_trim_step_slots,
-        snapshot_chunk_bytes_max=options.snapshot_chunk_bytes,
-        snapshot_step_records=options.snapshot_step_records,
-        snapshot_idle_s=options.snapshot_idle_s,
-        write_queue_bytes_max=options.write_queue_bytes,
-        disk_reserve_bytes=options.disk_reserve_bytes,
-        scrub_interval_s=options.scrub_interval_s,
-        scrub_records_per_step=100,
-    )
-
-
-def node_config(options: Options, number: int) -> NodeConfig:
-    if options.link_mbit:
-        node = NodeId(number)
-        return NodeConfig(node=node, cluster="sim", endpoint=endpoint(number), paxos=PaxosConfig(node=node))
-    timeout = options.election_timeout_s
-    return NodeConfig(
-        node=NodeId(number),
-        cluster="sim",
-        endpoint=endpoint(number),
-        limits=limits_of(options),
-        paxos=PaxosConfig(
-            node=NodeId(number),
-            window_slots_max=options.window_slots,
-            election_timeout_s=timeout,
-            heartbeat_interval_s=timeout / 5,
-            retry_interval_s=timeout / 4,
-            message_bytes_max=options.paxos_message_bytes,
-            learn_slots_max=options.learn_slots,
-            accept_ahead_windows_max=options.accept_ahead_windows,
-        ),
-        tick_interval_s=timeout / 10,
-        read_timeout_s=2 * timeout,
-        stop_timeout_s=2 * timeout,
-        flush_interval_s=options.flush_interval_s,
-        retain_revisions=options.retain_revisions,
-        pipeline_slots_max=min(options.pipeline_slots, options.window_slots),
-    )
+    def bind(self, **_fields: Any) -> SimLog:
+        return self
 
 
 def _leaves(error: BaseException) -> list[BaseException]:

@@ -18,7 +18,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import trio
 import trio._core._run as trio_run
@@ -132,8 +132,9 @@ class Timeline:
     def __init__(self, next_due: Callable[[], float]) -> None:
         self._next_due = next_due
         self._runner: Any = trio_run.GLOBAL_RUN_CONTEXT.runner
-        self._clock = self._runner.clock
-        self._jump_to_deadline, self._clock._autojump = self._clock._autojump, self._on_idle
+        clock = cast("Any", self._runner.clock)
+        self._clock = clock
+        self._jump_to_deadline, clock._autojump = clock._autojump, self._on_idle
         self._parked = trio.lowlevel.ParkingLot()
         self._is_alone = False
 

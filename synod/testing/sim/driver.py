@@ -5,14 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
 
 import trio
 
 from journal.node.trio_driver import TrioDriver
-
-if TYPE_CHECKING:
-    from tests.sim.host import Life
+from synod.testing.sim.machine import Life
 
 
 class SimDriver(TrioDriver):

@@ -6,29 +6,28 @@ cut in one direction only.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 
 from journal.entries import NOOP
 from journal.paxos.messages import Accept, Envelope
 from journal.types import NodeId
-from tests.sim.links import Streams
-from tests.sim.thin_links import ThinLink
-
-if TYPE_CHECKING:
-    from tests.sim.host import Life
-    from tests.sim.world import World
+from synod.testing.sim.agenda import Agenda
+from synod.testing.sim.links import Streams
+from synod.testing.sim.machine import Life, Machine
+from synod.testing.sim.observer import Observer
+from synod.testing.sim.thin_links import ThinLink
 
 
 class Network:
     """The simulated network: all links between nodes and clients, and their current faults."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Agenda, hosts: Mapping[int, Machine], watch: Observer) -> None:
         self.world = self._world = world
-        self.streams = Streams(self)
+        self.hosts, self.watch = hosts, watch
+        self.streams = Streams(watch)
         self._options = world.options
         self._rng = world.rng("network")
         self._cut: dict[tuple[int, int], int] = {}
@@ -43,11 +42,6 @@ class Network:
         self._proposed, self._proposer = trio.Event(), 0
         self.is_faulty = True
         self.sent = 0
-        self.delivered = 0
-
-    @property
-    def now(self) -> float:
-        return trio.current_time()
 
     # -- fault injection -----------------------------------------------------------------
 
@@ -135,7 +129,7 @@ class Network:
         """Send a node process's messages through the network, applying the links' current faults."""
         world, options = self._world, self._options
         for envelope in envelopes:
-            world.watch.sent(life, envelope)
+            self.watch.sent(life, envelope)
             if not life.is_alive:
                 continue
             sender, to = int(envelope.sender), int(envelope.to)
@@ -170,7 +164,7 @@ class Network:
 
     def hang_up(self, node: int) -> None:
         """Notify every reachable node that the connections of ``node`` have closed."""
-        for number, host in sorted(self._world.hosts.items()):
+        for number, host in sorted(self.hosts.items()):
             life = host.life
             if life is not None and number != node and not self.is_lost(node, number):
                 self._world.at(self.arrival(node, number, in_order=True), partial(self._hung_up, life, node))
@@ -184,7 +178,7 @@ class Network:
         to = int(envelope.to)
         if self.is_cut(int(envelope.sender), to):
             return
-        host = self._world.hosts.get(to)
+        host = self.hosts.get(to)
         if host is None:
             return
         life = host.life
@@ -194,3 +188,29 @@ class Network:
             host.hold(lambda: self._deliver(sender, envelope))
             return
         self.streams.pass_on(sender, life, envelope)
+
+
+class SimTransport:
+    """Implements ``journal.ports.Transport`` for one process lifetime of a node."""
+
+    def __init__(self, network: Network, life: Life) -> None:
+        self._network = network
+        self._life = life
+        self._members: frozenset[int] | None = None
+
+    def start(self, deliver: Callable[[Envelope], None], hung_up: Callable[[NodeId], None]) -> None:
+        self._life.deliver = deliver
+        self._life.hung_up = hung_up
+
+    def send(self, envelopes: Sequence[Envelope]) -> None:
+        peers, callers = self._life.peers, self._life.callers
+        known = [envelope for envelope in envelopes if envelope.to in peers or envelope.to in callers]
+        self._network.post(self._life, known)
+
+    def set_peers(self, endpoints: Mapping[NodeId, str]) -> None:
+        members = frozenset(int(node) for node in endpoints)
+        if self._members is not None:
+            for node in sorted(members ^ self._members):
+                self._network.streams.close(node, self._life)
+        self._members = members
+        self._life.peers = dict(endpoints)
