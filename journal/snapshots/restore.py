@@ -69,7 +69,9 @@ RAISE_BY = 1_000_000_000
 """More revisions than a journal adds between two backups: eleven days at a thousand offers per second."""
 REVISIONS_A_SECOND = 100_000
 """A commit rate that no journal can sustain. A restore that keeps the cluster id starts at this times the
-Unix time, which is above any revision of the lost history and still exact as a float."""
+seconds since ``EPOCH_S``, which is above any revision of the lost history."""
+EPOCH_S, REVISION_EXACT_BELOW = 1_700_000_000, 10**14
+"""A Unix time that keeps revisions within 14 digits until 2055. Lua's JSON, as in APISIX, rounds the rest."""
 
 _PAGE_KEYS = 1_000
 
@@ -113,7 +115,7 @@ async def restore(
         raise RevisionCompacted(at, header.compacted)
     revision = header.revision if at is None else at
     if mark:
-        raise_by = marked_at(mark) * REVISIONS_A_SECOND - revision
+        raise_by = (marked_at(mark) - _epoch_s(header)) * REVISIONS_A_SECOND - revision
         assert raise_by > 0
     assert raise_by or not puts
     first = Membership(tuple(Member(NodeId(node), endpoint) for node, endpoint in sorted(endpoints.items())))
@@ -157,7 +159,7 @@ def next_mark(header: Header, known: str, now: float) -> str:
     It is later than the snapshot's own mark and than ``known``, even if the clock is wrong. Raises
     ``DataFolderError`` if that would exceed the latest possible mark.
     """
-    last_s = max(header.revision // REVISIONS_A_SECOND, marked_at(known))
+    last_s = max(_epoch_s(header) + header.revision // REVISIONS_A_SECOND, marked_at(known))
     # A clock that is behind gives no bound on how far the lost history advanced, so add a margin.
     is_behind = now < max(last_s, header.time_ms // 1000)
     at_s = max(int(now), last_s + (RAISE_BY // REVISIONS_A_SECOND if is_behind else 1))
@@ -165,6 +167,11 @@ def next_mark(header: Header, known: str, now: float) -> str:
         why = "this machine's clock is past the year 2128" if now > last_s else "its revision is too high"
         raise DataFolderError(f"the backup cannot be restored under its old id: {why}")
     return new_mark(at_s, secrets.token_bytes(8))
+
+
+def _epoch_s(header: Header) -> int:
+    """Return the time from which revisions count. A history that version 1.0 restored counts from 1970."""
+    return EPOCH_S if header.revision < REVISION_EXACT_BELOW else 0
 
 
 async def _put(storage: Storage, puts: Mapping[bytes, bytes], revision: Revision) -> None:

@@ -66,6 +66,8 @@ def refusal(name: str) -> CallFailed:
 class Api:
     """etcd's methods on one node. ``CallFailed`` is the only exception that they raise deliberately."""
 
+    services = tuple(dict.fromkeys(method.service for method in METHODS.values()))
+
     def __init__(self, edge: Edge) -> None:
         self.backend = backend = Backend(edge)
         kv, leases, members = Kv(backend), Leases(backend), Members(backend)

@@ -63,7 +63,8 @@ class Backend:
         self._deferred_lock = asyncio.Lock()
         self._stalled_bytes = 0
         """Bytes buffered for clients that have stopped reading. New responses do not wait for these."""
-        digest = hashlib.sha256(edge.node.config.cluster.encode()).digest()
+        # A restore starts the terms again, which Patroni accepts only under a new id.
+        digest = hashlib.sha256(f"{edge.node.config.cluster}{edge.node.config.mark}".encode()).digest()
         self._cluster_id = int.from_bytes(digest[:8], "big") >> 1 | 1
 
     @contextmanager

@@ -96,15 +96,16 @@ class Etcd(Api):
     async def respond(self, request: Request) -> Reply:
         if request.path == "/version":
             return json_reply({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})
+        if request.path in ("/livez", "/readyz"):
+            why = self.backend.node.not_ready() if request.path == "/readyz" else ""
+            return text("not ready", HTTPStatus.SERVICE_UNAVAILABLE) if why else text("ok")
         if request.path == "/health":
-            if self.backend.node.not_ready():
+            if request.query.get("serializable") != "true" and self.backend.node.not_ready():
                 return replace(json_reply({"health": "false"}), status=HTTPStatus.SERVICE_UNAVAILABLE)
             return json_reply({"health": "true"})
         path = _PATH.fullmatch(request.path)
         if path is None:
-            why = (
-                "not found: this is a journal node, which serves gRPC, and etcd's /v3/, /version and /health"
-            )
+            why = "not found: this is a journal node, which serves gRPC, and etcd's /v3/, /version and probes"
             return text(why, HTTPStatus.NOT_FOUND)
         if request.method != "POST":
             return text("only POST", HTTPStatus.METHOD_NOT_ALLOWED)

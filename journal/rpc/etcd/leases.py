@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from random import SystemRandom
 from typing import Final
@@ -13,7 +14,7 @@ from journal.intake.compares import signed
 from journal.limits import LEASE_ID_BITS, LEASE_TTL_MS_MAX
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, Put, Reason, prefix_range
 from journal.rpc import methods
-from journal.rpc.etcd import keys
+from journal.rpc.etcd import keys, watch
 from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.errors import Error
 from journal.rpc.etcd.plan import LABEL
@@ -76,7 +77,7 @@ class Leases:
         backend = self._backend
         return backend.view().lease_granted_at(lease) or (await backend.current()).lease_granted_at(lease)
 
-    async def keep_alive(self, conversation: BidiStream, _needs_leader: bool) -> None:
+    async def keep_alive(self, conversation: BidiStream, needs_leader: bool) -> None:
         """Serve one LeaseKeepAlive stream. Any error, such as having no leader, ends it."""
         renewals: set[_Renewal] = set()
 
@@ -93,12 +94,36 @@ class Leases:
 
         self._backend.check_may_read(conversation.caller)
         try:
-            await Duplex[_Renewal](
-                self._edge, conversation, take, lambda done: done[0].result(), message_weight_max=1
-            ).run_uncounted()
+            async with self._requiring_leader() if needs_leader else nullcontext():
+                await Duplex[_Renewal](
+                    self._edge, conversation, take, lambda done: done[0].result(), message_weight_max=1
+                ).run_uncounted()
         finally:
             for renewal in renewals:
                 renewal.cancel()
+
+    @asynccontextmanager
+    async def _requiring_leader(self) -> AsyncIterator[None]:
+        """End the body once this node has had no leader for as long as ends a watch."""
+
+        timer: asyncio.TimerHandle
+
+        def tick(leaderless_ticks: int) -> None:
+            nonlocal timer
+            leaderless_ticks = 0 if self._backend.has_leader else leaderless_ticks + 1
+            if leaderless_ticks >= watch.LEADERLESS_TICKS_MAX:
+                limit.reschedule(0)
+            else:
+                timer = self._edge.loop.call_later(watch.TICK_S, tick, leaderless_ticks)
+
+        timer = self._edge.loop.call_later(watch.TICK_S, tick, 0)
+        try:
+            async with asyncio.timeout(None) as limit:
+                yield
+        except TimeoutError:
+            raise Error.NO_LEADER.failure() from None
+        finally:
+            timer.cancel()
 
     async def _renew(self, lease: int, caller: Caller) -> pb.LeaseKeepAliveResponse:
         node, response = self._backend.node, pb.LeaseKeepAliveResponse(ID=signed(lease))

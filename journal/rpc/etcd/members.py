@@ -12,8 +12,8 @@ from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.policy import Caller
 from journal.status import is_stalled
 
-VERSION: Final = "3.5.13"
-"""The etcd version to report. kube-apiserver requests a watch's progress only from this version on."""
+VERSION: Final = "3.5.30"
+"""The etcd version to report. kubeadm requires 3.5.24; kube-apiserver asks for progress from 3.5.13 on."""
 CLUSTER_VERSION: Final = "3.5.0"
 
 

@@ -34,6 +34,8 @@ class MethodHandler(NamedTuple):
 
 class Dialect(Protocol):
     body_bytes_max: int
+    services: tuple[str, ...]
+    """The full names of its gRPC services."""
 
     def serving(self, path: str, metadata: Mapping[str, str]) -> MethodHandler | None:
         """Return a gRPC call's handler, or None if it is not of this API. Raises ``CallFailed`` to reject."""

@@ -31,8 +31,8 @@ REFLECTION = Method(
     True,
 )
 ALL = (HEALTH_CHECK, HEALTH_WATCH, REFLECTION)
-SERVICES = (methods.JOURNAL, methods.ADMIN, methods.PEER, health.SERVICE_NAME, reflection.SERVICE_NAME)
-"""The services listed by reflection."""
+SERVICES = tuple(dict.fromkeys(method.service for method in (*methods.ALL, *ALL)))
+"""The services listed by reflection, besides those of a dialect."""
 
 
 def reflection_handler(edge: Edge, services: Iterable[str]) -> Callable[[BidiStream], Awaitable[None]]:

@@ -140,6 +140,7 @@ class Server:
             methods.SUBMIT: submissions.stream,
             methods.LEASE_KEEP_ALIVE: service.lease_keep_alive,
         }
+        services = *generic.SERVICES, *(self._http1.dialect.services if self._http1 else ())
         listener = None
         if self._access is not None:
             self._revocations = Revocations(self.edge, self._transport, self.disconnect)
@@ -149,7 +150,7 @@ class Server:
             submissions,
             unary,
             {**streams, generic.HEALTH_WATCH: self._health.Watch},
-            {**duplex, generic.REFLECTION: generic.reflection_handler(self.edge, generic.SERVICES)},
+            {**duplex, generic.REFLECTION: generic.reflection_handler(self.edge, services)},
             request_bytes_max=request_bytes_max,
             health=self._health_of,
             peers=peers,

@@ -25,7 +25,7 @@ from journal.security.identity import Role
 from journal.security.keyring import Keyring
 from journal.security.registrar import Registrar
 from journal.security.vault import Vault
-from journal.snapshots.restore import RAISE_BY, REVISIONS_A_SECOND, next_mark
+from journal.snapshots.restore import EPOCH_S, RAISE_BY, REVISIONS_A_SECOND, next_mark
 from journal.space import Space
 from journal.storage.identity import read_identity
 from journal.storage.leveldb import LevelDBStorage
@@ -90,7 +90,8 @@ def test_two_restores_of_one_file_share_no_mark_and_no_revision(
     first, began = server.read(), restored(server)
     restore(server, backup)
     assert (first.node, server.read().node) == (101, 201) and first.mark < server.read().mark
-    assert time.time() - 600 < began / REVISIONS_A_SECOND <= restored(server) / REVISIONS_A_SECOND - 1 < 2**53
+    assert (time.time() - 600 - EPOCH_S) * REVISIONS_A_SECOND < began <= restored(server) - REVISIONS_A_SECOND
+    assert restored(server) < 10**14
     assert f"old/{server.read().mark}" in options_of(server.read(), "balancer", "")
 
 
@@ -102,9 +103,10 @@ def test_a_mark_is_new_and_later_whatever_the_clock(backup: restoring.Backup) ->
 
 
 def test_a_wrong_clock_neither_repeats_revisions_nor_spoils_the_mark(backup: restoring.Backup) -> None:
-    for revision in (7, marked_at(LATE) * REVISIONS_A_SECOND + 99_999):
+    for revision, epoch_s in ((7, EPOCH_S), (10**13, EPOCH_S), (18 * 10**13 + 99_999, 0)):
         header = backup.header._replace(revision=Revision(revision), time_ms=1_800_000_000_000)
-        assert marked_at(next_mark(header, "", 5.0)) * REVISIONS_A_SECOND - revision > RAISE_BY * 0.99
+        first = (marked_at(next_mark(header, "", 5.0)) - epoch_s) * REVISIONS_A_SECOND
+        assert RAISE_BY * 0.99 < first - revision <= RAISE_BY
     with pytest.raises(DataFolderError, match="clock is past the year 2128"):
         next_mark(backup.header, "", 5e9)
     with pytest.raises(DataFolderError, match="revision is too high"):

@@ -12,7 +12,9 @@ from unittest.mock import Mock
 import httpx
 import pytest
 from google.protobuf import json_format
+from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
+from journal.rpc import methods
 from journal.rpc.call import CallFailed
 from journal.rpc.etcd import gateway, ranges, view
 from journal.rpc.etcd.api import METHODS
@@ -34,7 +36,7 @@ def http_of(node):
 def test_calls_use_etcds_json_format(node):
     large = base64.b64encode(Random(1).randbytes(1_500_000)).decode()
     with http_of(node) as http:
-        assert http.get("/version").json() == {"etcdserver": "3.5.13", "etcdcluster": "3.5.0"}
+        assert http.get("/version").json() == {"etcdserver": "3.5.30", "etcdcluster": "3.5.0"}
         assert http.get("/health").json() == {"health": "true"}
         assert http.post("/v3/lease/grant", json={"ID": 7, "TTL": "600"}).json()["TTL"] == "600"
         http.post("/v3/kv/put", json={"key": "YQ==", "value": large, "lease": "7", "unknown": 1})
@@ -46,6 +48,26 @@ def test_calls_use_etcds_json_format(node):
         assert http.post("/v3/cluster/member/list").json()["members"][0]["clientURLs"] == [
             "http://127.0.0.1:1"
         ]
+
+
+@on_a_node
+def test_only_the_probes_of_readiness_fail_without_a_leader(node, monkeypatch):
+    probes = "/livez", "/health?serializable=true", "/readyz", "/health", "/health?serializable=false"
+    with http_of(node) as http:
+        assert [http.get(probe).status_code for probe in probes] == [200] * 5
+        assert http.get("/readyz").text == "ok\n"
+        monkeypatch.setattr(type(node.here.node), "not_ready", lambda _node: "no leader")
+        assert [http.get(probe).status_code for probe in probes] == [200, 200, 503, 503, 503]
+
+
+@on_a_node
+def test_reflection_lists_and_describes_every_service(node):
+    ask = reflection_pb2_grpc.ServerReflectionStub(node.etcd.channel).ServerReflectionInfo
+    [listed] = ask(iter([reflection_pb2.ServerReflectionRequest(list_services="")]))
+    names = {service.name for service in listed.list_services_response.service}
+    assert names >= {method.service for method in (*METHODS.values(), *methods.ALL)}
+    files = ask(reflection_pb2.ServerReflectionRequest(file_containing_symbol=name) for name in names)
+    assert all(file.file_descriptor_response.file_descriptor_proto for file in files)
 
 
 @on_a_node

@@ -182,10 +182,12 @@ def test_watch_can_resume_at_the_reported_compact_revision_where_the_log_begins_
 def test_call_that_requires_a_leader_fails_without_one(node, monkeypatch):
     needs_leader = (("hasleader", "true"),)
     with node.etcd.watch(needs_leader, key=b"a") as strict, node.etcd.watch(key=b"a") as patient:
-        next(strict), next(patient)
-        monkeypatch.setattr(backend.Backend, "has_leader", False)
-        with pytest.raises(grpc.RpcError, match="etcdserver: no leader"):
-            next(strict)
+        with node.etcd.stream(pb.LeaseKeepAliveRequest(ID=1), needs_leader) as renewals:
+            next(strict), next(patient), next(renewals)
+            monkeypatch.setattr(backend.Backend, "has_leader", False)
+            for idle in (strict, renewals):
+                with pytest.raises(grpc.RpcError, match="etcdserver: no leader"):
+                    next(idle)
         assert node.etcd.outcome(pb.PutRequest(key=b"a"), needs_leader) == (
             "UNAVAILABLE",
             "etcdserver: no leader",
