@@ -62,6 +62,8 @@ LEASE_GRANT: Final = 6
 LEASE_REVOKE: Final = 7
 GROWING: Final = frozenset((PUT, ADJUST, SET_ADD, LEASE_GRANT))
 """The kinds of mutation that can add data, and so are refused while a disk is full."""
+WITHDRAWN_KEY: Final = b"synod/withdrawn"
+"""The key in the offer by which a client withdraws another (``client.submitter``). It is never set."""
 
 _pack: Final = msgpack.Packer().pack
 """Like ``msgpack.packb``, but without creating a packer for each call."""

@@ -8,7 +8,9 @@ from functools import lru_cache
 from typing import Any, Final
 
 from cluster import keys
+from cluster.access import applications
 from cluster.access.admission import is_providers
+from cluster.access.applications import shown
 from cluster.access.roles import (
     ALL_KEYS,
     BINDINGS,
@@ -17,6 +19,7 @@ from cluster.access.roles import (
     LEASES_OF_OTHERS,
     OPENERS,
     OPERATORS,
+    READ_ONLY_CALLS,
     READS,
     WRITES,
     Keys,
@@ -30,14 +33,11 @@ from cluster.secrets import access
 from journal.offers import ADJUST, DELETE, DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, PUT, SET_ADD, SET_REMOVE
 from journal.security.identity import Identity, Role
 from journal.security.policy import Caller, Read
-from journal.util.text import printable
 
 RIGHTS_MAX: Final = 20_000
 """Identities whose rights are kept, so that they are not made anew for each offer."""
 TAKEN_IN_REVISION_MAX: Final = 1_000_000
 """The highest revision that an agent may enter: after the very last one, a family could get no other."""
-SHOWN_MAX: Final = 200
-"""Characters of a key that a refusal shows."""
 
 _HOW: Final = {PUT: "put", DELETE: "delete", ADJUST: "change", SET_ADD: "change", SET_REMOVE: "change"}
 
@@ -48,6 +48,11 @@ class Roles:
     def may_call(self, caller: Caller, method: str) -> str:
         name = method.rpartition(".")[2]
         allowed = CALLS.get(name, OPERATORS)
+        if (grant := caller.grant) is not None:
+            if why := applications.why_reserved(grant):
+                return f"{caller} may not call {name}: {why}"
+            if grant.is_read_only and name not in READ_ONLY_CALLS:
+                return f"{caller} may not call {name}: it is read-only"
         if caller.identity is None or caller.identity.role in allowed:
             return ""
         return f"{caller} may not call {name}: {_any_of(allowed)} may"
@@ -55,11 +60,13 @@ class Roles:
     def may_read(self, caller: Caller, start: bytes, end: bytes) -> str:
         if caller.identity is None:
             return ""
+        if caller.identity.grant:
+            return applications.may_read(caller.identity, start, end)
         readable = _rights(caller.identity, None).readable
         if readable is None or readable.have(start, end):
             return ""
         allowed = [role for role in Role if READS[role] is ALL_KEYS]
-        case = _shown(start) if end == start + b"\0" else f"{_shown(start)} up to {_shown(end) or 'the end'}"
+        case = shown(start) if end == start + b"\0" else f"{shown(start)} up to {shown(end) or 'the end'}"
         return f"{caller} may not read {_kind(start)} ({case}): {_any_of(allowed)} may"
 
     def may_hold(self, caller: Caller, lease: int) -> str:
@@ -77,7 +84,7 @@ class Roles:
             why = access.why_not(who.name, name, reason, read)
         if who.role is Role.BALANCER:
             why = access.why_not_certificate(name, reason, read)
-        return why and f"{caller} may not open secrets ({_shown(name)}): {why}"
+        return why and f"{caller} may not open secrets ({shown(name)}): {why}"
 
     def is_routine(self, caller: Caller, name: bytes) -> bool:
         return caller.identity is not None and caller.identity.role is Role.API and name.startswith(SQS)
@@ -86,6 +93,8 @@ class Roles:
         who = caller.identity
         if who is None or WRITES[who.role] is EVERYTHING:
             return ""
+        if who.grant:
+            return next(filter(None, (applications.may_offer(who, offer) for offer in offers)), "")
         rights = _rights(who, None)
         if (binding := read(rights.binding_key)) is not None:
             rights = _rights(who, tuple(sorted(binding.decode("utf-8", "replace").split())))
@@ -115,7 +124,7 @@ class Roles:
                 why = self.may_hold(caller, mutation[1])
             elif kind == DELETE_RANGE:
                 if not rights.writable[DELETE].have(mutation[1], mutation[2]):
-                    case = f"{_shown(mutation[1])} up to {_shown(mutation[2]) or 'the end'}"
+                    case = f"{shown(mutation[1])} up to {shown(mutation[2]) or 'the end'}"
                     what = f"{caller} may not delete a range of {_kind(mutation[1])} ({case})"
                     why = f"{what}: {_any_of(OPERATORS)} may"
             elif not rights.writable[kind].has(mutation[1]) and not rights.may(mutation, offer[5], read):
@@ -242,7 +251,7 @@ def _refused(
     caller: Caller, rights: _Rights, mutation: Any, expect: Iterable[tuple[bytes, int]], read: Read
 ) -> str:
     how, key = _HOW[mutation[0]], mutation[1]
-    what = f"{caller} may not {how} {_kind(key)} ({_shown(key)})"
+    what = f"{caller} may not {how} {_kind(key)} ({shown(key)})"
     if rights.clusters is not None and _rights(rights.who, None).may(mutation, expect, read):
         return f"{what}: it is bound to the clusters {', '.join(rights.clusters) or 'of an empty list'}"
     return f"{what}: {_any_of(_who_writes(how, key))} may"
@@ -271,11 +280,7 @@ def _kind(key: bytes) -> str:
     if parsed is not None:
         return f"{parsed.kind} records"
     first, slash, _rest = key.partition(b"/")
-    return f"{_shown(first)}/ records" if slash and first.isalpha() else "records of other kinds"
-
-
-def _shown(key: bytes) -> str:
-    return printable(key.decode("utf-8", "backslashreplace"))[:SHOWN_MAX]
+    return f"{shown(first)}/ records" if slash and first.isalpha() else "records of other kinds"
 
 
 def _any_of(roles: Iterable[str]) -> str:

@@ -66,6 +66,7 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
     Role.AGENT: tuple(_writes(Role.AGENT, cluster="{cluster}", instance="{self}")),
     Role.BALANCER: tuple(_writes(Role.BALANCER, process="{self}")),
     Role.READER: (),
+    Role.APP: (),  # it has its grant instead: ``cluster.access.applications``
 }
 
 ALL_KEYS: Final = ("**",)
@@ -73,6 +74,7 @@ ALL_KEYS: Final = ("**",)
 READS: Final[Mapping[Role, tuple[str, ...]]] = {
     **dict.fromkeys(Role, ALL_KEYS),
     Role.AGENT: tuple(dict.fromkeys(filter(None, (kind.declared.agent_reads for kind in Kind)))),
+    Role.APP: (),
 }
 
 LEASES_OF_OTHERS: Final = frozenset({Role.NODE, Role.OPERATOR, Role.API})
@@ -82,13 +84,14 @@ OPENERS: Final = frozenset({Role.NODE, Role.OPERATOR, Role.API})
 """Who may see what is sealed."""
 
 _EVERYBODY: Final = frozenset(Role)
+_CLUSTER_ROLES: Final = _EVERYBODY - {Role.APP}
 _WRITERS: Final = _EVERYBODY - {Role.READER}
 OPERATORS: Final = frozenset({Role.NODE, Role.OPERATOR})
 CALLS: Final[Mapping[str, frozenset[Role]]] = {
     **dict.fromkeys(("Journal/Get", "Journal/Scan", "Journal/ScanInParts", "Journal/Tail"), _EVERYBODY),
     **dict.fromkeys(("Journal/Outcome", "Journal/LeaseInfo", "Journal/Status"), _EVERYBODY),
-    **dict.fromkeys(("Admin/Status", "Admin/Chain"), _EVERYBODY),
-    "Admin/Activity": _EVERYBODY - {Role.AGENT},
+    **dict.fromkeys(("Admin/Status", "Admin/Chain"), _CLUSTER_ROLES),
+    "Admin/Activity": _CLUSTER_ROLES - {Role.AGENT},
     "Identity/Rotate": OPERATORS,
     "Vault/Keys": OPERATORS,
     "Vault/Seal": OPENERS | {Role.SCHEDULER},  # for the messages of schedules
@@ -103,6 +106,11 @@ CALLS: Final[Mapping[str, frozenset[Role]]] = {
     "ServerReflection/ServerReflectionInfo": _EVERYBODY,
 }
 """Who may call what. A method that is not here is for operators and nodes."""
+
+READ_ONLY_CALLS: Final = frozenset(name for name, roles in CALLS.items() if Role.READER in roles) - {
+    "Journal/Outcome"
+}
+"""The calls to which a read-only application is narrowed. It makes no offers, so none has an outcome."""
 
 _WITHIN: Final = "cluster/{cluster}/"
 _NAME: Final = r"(?P<name>[^\x00]*+)\x00"

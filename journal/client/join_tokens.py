@@ -10,6 +10,7 @@ from journal.client.journal import Journal
 from journal.errors import InvalidRequest
 from journal.security.authority import serial_of
 from journal.security.credentials import TRUSTED
+from journal.security.grants import Grant
 from journal.security.identity import Role
 from journal.security.records import AUTHORITIES, Token, read_authorities
 from journal.security.registrar import fingerprint_of
@@ -17,11 +18,16 @@ from journal.security.tokens import LIFE_S, SECRET_BYTES, JoinToken
 
 
 def new_token(
-    role: Role, name: str, hosts: Iterable[str], fingerprint: str, life_s: float = LIFE_S
+    role: Role,
+    name: str,
+    hosts: Iterable[str],
+    fingerprint: str,
+    life_s: float = LIFE_S,
+    grant: Grant | None = None,
 ) -> tuple[JoinToken, Token]:
     """Return a new join token and the record that the cluster stores for it. ``fingerprint`` is the CA's."""
     token = JoinToken(role, fingerprint, os.urandom(SECRET_BYTES))
-    return token, Token(role, name, tuple(hosts), int(time.time() + life_s))
+    return token, Token(role, name, tuple(hosts), int(time.time() + life_s), grant=grant)
 
 
 async def signing_fingerprint(journal: Journal) -> str:

@@ -63,6 +63,7 @@ from journal.errors import (
 from journal.limits import FOLD_SESSION_WINDOW_OFFERS_MAX
 from journal.offers import (
     EXPIRED,
+    WITHDRAWN_KEY,
     Adjust,
     Delete,
     Expired,
@@ -90,9 +91,8 @@ MANY_OUTSTANDING_MAX = 8_192
 """Offers that one ``offer_many`` may have queued or in flight. A long list is enqueued in
 pieces, so that single offers do not wait behind all of it."""
 
-_WITHDRAWN_KEY = b"synod/withdrawn"
 WITHDRAWN = Offer(
-    mutations=(Delete(_WITHDRAWN_KEY), Adjust(_WITHDRAWN_KEY, {"": 0})),
+    mutations=(Delete(WITHDRAWN_KEY), Adjust(WITHDRAWN_KEY, {"": 0})),
     label="withdrawn by its client",
 )
 """A placeholder that is sent under the id of an offer whose caller gave up, so that the original can no
@@ -285,7 +285,7 @@ class Submitter:
         if isinstance(result, JournalError):
             verdict = EXPIRED  # a retry was refused, but an earlier attempt may have been applied
         else:
-            withdrawn = isinstance(result, Rejected) and result.key == _WITHDRAWN_KEY
+            withdrawn = isinstance(result, Rejected) and result.key == WITHDRAWN_KEY
             verdict = None if withdrawn else result
             self._counters.withdrawals += withdrawn
         self._remember(pending.sequence, verdict)

@@ -1,1 +1,1 @@
-"""Rules and records that nodes and clients share: heartbeats, clock skew, retention and history ids."""
+"""Shared rules and records: heartbeats, clock skew, retention, history ids and the keys of etcd's API."""

@@ -3,6 +3,9 @@
 An identity is stated in its certificate. Ownership in the journal needs no lookup table: an identity's client
 ids begin with its role and name, and its lease ids contain a digest of them. So every commit shows who
 offered it, and no caller can offer under another's client id or revoke another's lease.
+
+An application's identity ends in ``?GRANT`` (``grants``). Earlier releases do not know its role, so they
+treat its certificate as none, and cannot parse it in a forwarded call.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from journal.limits import CLIENT_ID_BYTES_MAX
+from journal.security.grants import Grant, parse_grant
 
 NAME_MAX: Final = 40
 """Maximum length of an identity's name. With the longest role, it leaves 13 random bytes in a client id."""
@@ -26,6 +30,10 @@ OWNED_LEASE: Final = 1 << 52
 """The lowest lease id that an identity can own; anonymous clients' ids are below it. Owned ids end at twice
 this (2**53), so that JSON parsers read them exactly."""
 _RANDOM_BITS: Final = 26
+_APP_LEASE: Final = 1 << 62
+"""The lowest lease id of applications. They distrust each other and the cluster distrusts them, so their ids
+are apart from all other roles', and have a digest of 38 bits instead of 26."""
+_APP_RANDOM_BITS: Final = 24
 
 
 class IdentityInvalid(ValueError):
@@ -42,6 +50,7 @@ class Role(StrEnum):
     AGENT = "agent"
     BALANCER = "balancer"
     READER = "reader"
+    APP = "app"
 
 
 class Identity(NamedTuple):
@@ -50,9 +59,11 @@ class Identity(NamedTuple):
     cluster: str
     role: Role
     name: str
+    grant: Grant | None = None
+    """The keys of an application; None for every other role."""
 
     def __str__(self) -> str:
-        return f"{_SCHEME}{self.cluster}/{self.role}/{self.name}"
+        return f"{_SCHEME}{self.cluster}/{self.role}/{self.name}" + (f"?{self.grant}" if self.grant else "")
 
     @property
     def short(self) -> str:
@@ -66,18 +77,24 @@ class Identity(NamedTuple):
 
     def new_lease(self, rng: Random) -> int:
         """Return a new random lease id owned by this identity."""
-        return self._leases + rng.getrandbits(_RANDOM_BITS)
+        return self.leases.start + rng.getrandbits(_APP_RANDOM_BITS if self.grant else _RANDOM_BITS)
 
     def owns_lease(self, lease: int) -> bool:
-        return lease >> _RANDOM_BITS == self._leases >> _RANDOM_BITS
+        leases = self.leases
+        return leases.start <= lease < leases.stop
 
     @property
-    def _leases(self) -> int:
-        digest = int.from_bytes(hashlib.sha256(self.short.encode()).digest()[:4], "big")
-        return OWNED_LEASE | (digest >> 6) << _RANDOM_BITS
+    def leases(self) -> range:
+        """The lease ids that this identity owns."""
+        lowest, random_bits, owner = OWNED_LEASE, _RANDOM_BITS, self.short
+        if self.grant:  # a certificate with other prefixes must not end this one's keys
+            lowest, random_bits, owner = _APP_LEASE, _APP_RANDOM_BITS, f"{owner}?{Grant(self.grant.prefixes)}"
+        digest = int.from_bytes(hashlib.sha256(owner.encode()).digest()[:8], "big")
+        first = lowest | digest >> (65 - lowest.bit_length() + random_bits) << random_bits
+        return range(first, first + (1 << random_bits))
 
 
-def identity(cluster: str, role: str, name: str) -> Identity:
+def identity(cluster: str, role: str, name: str, grant: Grant | None = None) -> Identity:
     """Validate the parts and return an identity. Raises ``IdentityInvalid``."""
     if not _CLUSTER.fullmatch(cluster):
         raise IdentityInvalid(f"cluster {cluster!r} is not 1 to 255 letters, digits and any of . _ ~ -")
@@ -87,15 +104,22 @@ def identity(cluster: str, role: str, name: str) -> Identity:
         raise IdentityInvalid(
             f"name {name!r} is not 1 to {NAME_MAX} letters, digits and any of . _ -, a letter or digit first"
         )
-    return Identity(cluster, Role(role), name)
+    if (role == Role.APP) != (grant is not None):
+        raise IdentityInvalid(f"the role {role} {'takes no' if grant else 'needs'} key prefixes")
+    return Identity(cluster, Role(role), name, grant)
 
 
 def parse_identity(text: str) -> Identity:
     """Parse a full identity URI. Raises ``IdentityInvalid``."""
-    parts = text.removeprefix(_SCHEME).split("/")
+    path, has_grant, query = text.removeprefix(_SCHEME).partition("?")
+    parts = path.split("/")
     if not text.startswith(_SCHEME) or len(parts) != 3:
         raise IdentityInvalid(f"{text!r} is not {_SCHEME}CLUSTER/ROLE/NAME")
-    return identity(*parts)
+    try:
+        grant = parse_grant(query) if has_grant else None
+    except ValueError as error:
+        raise IdentityInvalid(str(error)) from None
+    return identity(parts[0], parts[1], parts[2], grant)
 
 
 def is_node(who: Identity | None, node: int) -> bool:

@@ -1,7 +1,8 @@
 """Callers, and the interface through which a node authorizes their requests. PURE.
 
 The journal knows nothing of tasks, so it defines no permissions itself: the program that starts a node
-supplies the policy (Synod's is ``cluster/access/policy.py``). Without a policy, everything is allowed.
+supplies the policy (Synod's is ``cluster/access/policy.py``). Without a policy, applications are refused,
+and everything else is allowed.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple, Protocol
 
+from journal.security.grants import Grant
 from journal.security.identity import Identity, owner_of
 
 Read = Callable[[bytes], bytes | None]
@@ -26,6 +28,11 @@ class Caller(NamedTuple):
     is_tls: bool = False
     serial: int = 0
     """The serial number of the caller's certificate."""
+
+    @property
+    def grant(self) -> Grant | None:
+        """The caller's keys if it is an application, otherwise None."""
+        return self.identity.grant if self.identity is not None else None
 
     def __str__(self) -> str:
         return self.identity.short if self.identity is not None else f"an anonymous caller at {self.address}"

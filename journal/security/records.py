@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from journal.errors import InvalidRequest
+from journal.security.grants import Grant, parse_grant
 from journal.security.identity import Identity
 from journal.security.policy import Read
 
@@ -81,9 +82,15 @@ class Token(NamedTuple):
     """The expiry time, as Unix time."""
     used_by: str = ""
     """The hash of the public key that redeemed the token. That key may retry, in case of a lost response."""
+    grant: Grant | None = None
+    """An application's keys. Stored within ``role``: earlier releases reject a token with a further field,
+    and then cannot create any."""
 
     def pack(self) -> bytes:
-        return _pack(self._asdict())
+        fields = self._asdict()
+        if grant := fields.pop("grant"):
+            fields["role"] += f"?{grant}"
+        return _pack(fields)
 
     def why_not(self, asker: str, now: float) -> str:
         """Return why the key with the hash ``asker`` may not redeem this token, or "" if it may."""
@@ -147,7 +154,9 @@ def token_key(digest: str) -> bytes:
 
 def read_token(value: bytes) -> Token:
     with _fields(TOKENS, value) as fields:
-        return Token(**{**fields, "hosts": tuple(fields["hosts"])})
+        role, has_grant, query = str.partition(fields["role"], "?")
+        grant = parse_grant(query) if has_grant else None
+        return Token(**{**fields, "role": role, "hosts": tuple(fields["hosts"])}, grant=grant)
 
 
 def _pack(fields: dict[str, Any]) -> bytes:

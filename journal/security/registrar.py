@@ -90,7 +90,7 @@ class Registrar:
             Vault.install(folder, sealing)
             Keyring(folder).add_authorities(authorities)
         private, public = new_key()
-        certificate, _issued = self.grant(who, public, dict.fromkeys((*hosts, *LOOPBACK)))
+        certificate, _issued = self.grant(who, public, hosts_for(who, hosts))
         write_identity(folder, private, certificate, self.trusted(None))
         return certificate
 
@@ -133,6 +133,13 @@ def _is_issued_by(certificate: x509.Certificate, authority: Authority) -> bool:
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True
+
+
+def hosts_for(who: Identity, named: Iterable[str], address: str = "") -> list[str]:
+    """Return the hosts of a new certificate: those ``named``, loopback and its holder's ``address``. An
+    application gets only the first, or it could pose as a node on its machine to etcd's clients."""
+    implied = () if who.grant else (*LOOPBACK, *filter(None, [address]))
+    return list(dict.fromkeys((*named, *implied)))
 
 
 def hosts_in(certificate: bytes) -> list[str]:

@@ -15,6 +15,7 @@ from journal.client.join_tokens import new_token
 from journal.errors import InvalidRequest
 from journal.security.authority import Authority
 from journal.security.credentials import UNLISTED, Credentials, CredentialsUnusable
+from journal.security.grants import Grant
 from journal.security.identity import Role, identity
 from journal.security.keyring import OPERATOR as OPERATOR
 from journal.security.keyring import Keyring
@@ -42,14 +43,20 @@ def keys_of(node: Path) -> Path | None:
 
 
 def issue(
-    node_identity: Path, role: str, name: str, hosts: Iterable[str], folder: Path, life: timedelta
+    node_identity: Path,
+    role: str,
+    name: str,
+    hosts: Iterable[str],
+    folder: Path,
+    life: timedelta,
+    grant: Grant | None = None,
 ) -> Credentials:
     """Write an identity into ``folder`` by the keys on a node's disk; no node need run.
 
     Raises ``CredentialsUnusable``, ``IdentityInvalid``, ``InvalidRequest``.
     """
     registrar = Registrar(node_identity, life)
-    who = identity(Credentials(node_identity).identity.cluster, role, name)
+    who = identity(Credentials(node_identity).identity.cluster, role, name, grant)
     with suppress(CredentialsUnusable):
         held = Credentials(folder).identity
         if held.role is not who.role:

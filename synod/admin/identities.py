@@ -14,6 +14,7 @@ from journal.client.join_tokens import new_token, signing_fingerprint
 from journal.errors import InvalidRequest
 from journal.offers import Delete, Offer, Put, prefix_range
 from journal.security.authority import new_serial
+from journal.security.grants import Grant
 from journal.security.identity import Role, identity
 from journal.security.records import (
     ISSUED,
@@ -84,10 +85,15 @@ class MajorityNeeded(ClusterError):
 
 
 async def create_token(
-    journal: Journal, role: Role, name: str, hosts: Iterable[str], life_s: float = LIFE_S
+    journal: Journal,
+    role: Role,
+    name: str,
+    hosts: Iterable[str],
+    life_s: float = LIFE_S,
+    grant: Grant | None = None,
 ) -> JoinToken:
     """Create a one-time join token. Raises ``InvalidRequest`` if neither journal nor caller knows a CA."""
-    token, kept = new_token(role, name, hosts, await signing_fingerprint(journal), life_s)
+    token, kept = new_token(role, name, hosts, await signing_fingerprint(journal), life_s, grant)
     await keep_tokens(journal, {token.digest: kept}, f"a token for {role}/{name or 'whoever joins'}")
     return token
 
@@ -162,7 +168,8 @@ def _resolve(name: str, names: Sequence[str], is_unlisted: bool) -> str:
     if is_unlisted:
         if not slash:
             raise InvalidRequest("name", f"{name!r}: --unlisted needs ROLE/NAME")
-        return identity("any", role, rest).short
+        identity("any", Role.READER if role == Role.APP else role, rest)  # all grants of a name are revoked
+        return name
     suggestion = near(name, names if slash else dict.fromkeys(who.partition("/")[2] for who in names))
     raise IdentityNotFound(f"there is no identity {name}{suggestion}")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import re
 import shlex
 import time
@@ -22,6 +23,7 @@ from journal.rpc.pb import identity_pb2
 from journal.rpc.pb.identity_pb2 import RotateRequest
 from journal.rpc.pb.journal_pb2 import StatusRequest
 from journal.security.credentials import Credentials
+from journal.security.grants import Grant, grant_of
 from journal.security.tokens import LIFE_S
 from journal.util.endpoints import endpoint_of, host_port
 from journal.util.transports import GRPCIO
@@ -47,7 +49,7 @@ from synod.local.state import DIRECT_PORT_ABOVE
 CONFINE_HINT = (
     "--confine stops tasks from taking over the machine. Omit it only if the agent runs alone there."
 )
-ROLES = ("node", "operator", "api", "scheduler", "agent", "balancer", "reader")
+ROLES = ("node", "operator", "api", "scheduler", "agent", "balancer", "reader", "app")
 """As ``journal.security.identity.Role`` has them; a test compares the two."""
 
 ROTATION_LOOK_S = 1.0
@@ -74,6 +76,31 @@ host_option = option(
     callback=_hosts,
     help="Host name or address for the certificate, as HTTP clients use it; repeatable.",
 )
+prefix_option = option(
+    "--prefix",
+    "prefixes",
+    multiple=True,
+    metavar="PREFIX",
+    help="Key prefix that an app may use; repeatable.",
+)
+read_only_option = option("--read-only", is_flag=True, help="The app may only read.")
+
+
+def checked_grant(role: str, prefixes: tuple[str, ...], read_only: bool) -> Grant | None:
+    """Return the grant that ``--prefix`` and ``--read-only`` describe; None for a role that has none."""
+    if role != "app":
+        if prefixes or read_only:
+            raise misuse(f"--prefix and --read-only are for the role app, not {role}")
+        return None
+    from cluster.access.applications import why_reserved
+
+    try:
+        grant = grant_of(map(os.fsencode, prefixes), is_read_only=read_only)
+    except ValueError as error:
+        raise misuse(f"--prefix: {error}") from None
+    if why := why_reserved(grant):
+        raise misuse(f"--prefix: {why}")
+    return grant
 
 
 @click.command(
@@ -214,6 +241,8 @@ def ca() -> None:
 @click.argument("role", type=click.Choice(ROLES))
 @click.argument("name")
 @host_option
+@prefix_option
+@read_only_option
 @option(
     "--dir",
     "folder",
@@ -230,6 +259,8 @@ def issue(
     role: str,
     name: str,
     hosts: tuple[str, ...],
+    prefixes: tuple[str, ...],
+    read_only: bool,
     folder: Path,
     node_dir: Path,
     certificate_life: timedelta,
@@ -240,8 +271,9 @@ def issue(
     Creates the identity NAME with a ROLE. No node needs to run, so it restores access when all other
     certificates are expired or lost.
     """
+    grant = checked_grant(role, prefixes, read_only)
     keys = keys_of(node_dir) or node_dir / IDENTITY
-    _say_identity(enrolment.issue(keys, role, name, hosts, folder, certificate_life), as_json)
+    _say_identity(enrolment.issue(keys, role, name, hosts, folder, certificate_life, grant), as_json)
 
 
 def _say_identity(made: Credentials, as_json: bool) -> None:

@@ -21,7 +21,14 @@ from synod.admin.identities import revoke as revoke_identity
 from synod.admin.members import join_words
 from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import misuse, validating
-from synod.cli.identities import CONFINE_HINT, ROLES, host_option
+from synod.cli.identities import (
+    CONFINE_HINT,
+    ROLES,
+    checked_grant,
+    host_option,
+    prefix_option,
+    read_only_option,
+)
 from synod.cli.joining import check_token, join, join_endpoints_option
 from synod.cli.machine_traits import given_in, trait_options
 from synod.cli.options import DIRECTORY, Duration, endpoints_option, examples, machine_options, option
@@ -32,6 +39,8 @@ from synod.machine.tokens import PREFIX as MACHINE_PREFIX
 TOKEN_BYTES_MAX = 8_192
 PROGRAMS = ("agent", "scheduler", "api", "balancer")
 """Whose commands need nothing but a token, and where the cluster is."""
+JOIN_BY_HAND = (Role.OPERATOR, Role.READER, Role.APP)
+"""The roles whose tokens are redeemed with ``synod join``."""
 
 
 @click.group(epilog=examples("synod token create agent", "synod token create api --host api.example"))
@@ -45,12 +54,15 @@ def token() -> None:
         "synod token create agent --name 5f0c…     its certificate has expired: it keeps its tasks",
         "synod token create node --name 4          after `synod member add 4=10.0.0.4:7401`",
         "synod token create api --host api.example",
+        "synod token create app --name shop --prefix shop/",
     )
 )
 @target_options
 @click.argument("role", type=click.Choice(ROLES))
 @option("--name", default="", help="Name of the identity.  [default: a new name]")
 @host_option
+@prefix_option
+@read_only_option
 @option(
     "--minutes",
     type=Duration(0, 525_600, "minutes", min_open=True),
@@ -61,14 +73,24 @@ def token() -> None:
     "--cluster-name", help="The ECS cluster in an agent's command.  [default: that of --name, else default]"
 )
 def create(
-    target: Target, role: str, name: str, hosts: tuple[str, ...], minutes: float, cluster_name: str | None
+    target: Target,
+    role: str,
+    name: str,
+    hosts: tuple[str, ...],
+    prefixes: tuple[str, ...],
+    read_only: bool,
+    minutes: float,
+    cluster_name: str | None,
 ) -> None:
     """Create a one-time join token for a role.
 
     Prints the token, or the whole command if that is known.
     """
+    grant = checked_grant(role, prefixes, read_only)
+    if grant and not name:
+        raise misuse("the role app needs --name")
     if name or role == Role.NODE:
-        identity("cluster", role, name)  # raises for what is no name
+        identity("cluster", role, name, grant)  # raises for what is no name
     if role == Role.BALANCER and "." in name:
         raise click.BadParameter("a balancer's name cannot have a dot", param_hint="'--name'")
     if cluster_name is not None and role != Role.AGENT:
@@ -78,7 +100,7 @@ def create(
         options = await _options(journal, role, name, cluster_name)
         if on_grpcio := await join_words(journal):
             options += [*on_grpcio, "--transport", GRPCIO] if role in PROGRAMS else on_grpcio
-        return await create_token(journal, Role(role), name, hosts, minutes * 60), options
+        return await create_token(journal, Role(role), name, hosts, minutes * 60, grant), options
 
     made, options = with_journal(target, make)
     endpoints = ",".join(target.endpoints)
@@ -91,7 +113,7 @@ def create(
     click.echo(f"valid once, until {until}", err=True)
     if role == Role.AGENT:
         click.echo(CONFINE_HINT, err=True)
-    if role in (Role.OPERATOR, Role.READER):
+    if role in JOIN_BY_HAND:
         words = ["synod", "join", str(made), "--endpoints", endpoints, "--dir", f"synod-{name or role}"]
         click.echo(f"to use it: {shlex.join([*words, *options])}", err=True)
     elif options and not command:
@@ -201,7 +223,7 @@ def join_cluster(
         )
     if not join(join_token, "", folder, endpoints):
         click.echo(f"{folder} already holds the identity from this token", err=True)
-    if check_token(join_token, "").role in (Role.OPERATOR, Role.READER):
+    if check_token(join_token, "").role in JOIN_BY_HAND:
         variables = f"SYNOD_ENDPOINTS={','.join(endpoints)}", f"SYNOD_IDENTITY={folder.absolute()}"
         click.echo(f"To use it:\n  export {shlex.join(variables)}", err=True)
 

@@ -66,7 +66,7 @@ def test_no_token_for_an_agent_that_has_joined_or_was_revoked(key: bytes) -> Non
         Put(revoked_key(f"agent/{OTHER}"), PERMANENTLY),
         Put(revoked_key(f"operator/{NEW}"), PERMANENTLY),
         Put(REVOKE.key, pack_revoked(0)),
-        Put(REVOKE.key, PERMANENTLY, caller(Role.SCHEDULER, "s").identity._leases),
+        Put(REVOKE.key, PERMANENTLY, caller(Role.SCHEDULER, "s").identity.leases.start),
         Delete(REVOKE.key),
         Put(grant_key("another"), GRANTED),
     ],

@@ -47,6 +47,7 @@ from journal.offers import (
     offer_to_raw,
     prefix_range,
 )
+from journal.security.grants import grant_of
 from journal.security.identity import Role, identity
 from journal.security.policy import Caller
 from journal.types import Revision
@@ -60,7 +61,8 @@ LINE = b"cluster/prod/service/web/task/t"
 
 @cache
 def caller(role: Role | str, name: str = "a1") -> Caller:
-    return Caller(identity("test", role, name), "127.0.0.1:1", True)
+    grant = grant_of([b"shop/"]) if role == Role.APP else None
+    return Caller(identity("test", role, name, grant), "127.0.0.1:1", True)
 
 
 def may(who: Caller, *mutations: Mutation, space: dict[bytes, bytes] | None = None, **stands: Any) -> str:
@@ -86,6 +88,7 @@ def test_the_page_has_the_calls():
     calls = {name.partition("/")[2]: roles for name, roles in roles.CALLS.items()}
     for generic in ("Check", "Watch", "ServerReflectionInfo"):
         assert calls.pop(generic) == frozenset(Role)
+    calls |= {"Status": roles.CALLS["Journal/Status"], "Admin/Status": roles.CALLS["Admin/Status"]}
     assert roles_page.calls() == calls
 
 

@@ -4,14 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 
 from journal.errors import JournalError, OfferInvalid, Overloaded, Unavailable
 from journal.intake.admission import RETRY_AFTER_MS, Reply
 from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASES_MAX
-from journal.offers import MORE_KEYS, Expired, LeaseGrant, Offer, Put, Reason, Rejected, pack_nameless
+from journal.offers import (
+    MORE_KEYS,
+    Expired,
+    LeaseGrant,
+    Offer,
+    Put,
+    Reason,
+    Rejected,
+    pack_nameless,
+    prefix_range,
+)
 from journal.rpc import methods
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.errors import Error, over_limit, translated
@@ -89,6 +99,20 @@ class Backend:
     def check_may_read(self, caller: Caller) -> None:
         """Require read access to all etcd keys. Writes need it too, since their responses reveal data."""
         self.edge.check_allowed(caller, methods.SCAN, _ALL_KEYS)
+
+    def check_may_use(self, caller: Caller, named: Iterable[keys.Span | int] = ()) -> None:
+        """Like ``check_may_read``, but an application needs only the key ranges and leases that its request
+        names. A handler that calls this instead must reveal nothing else."""
+        if caller.grant is None:
+            self.check_may_read(caller)
+            return
+        any_own = prefix_range(caller.grant.prefixes[0])  # so that a request that names nothing is checked
+        for each in (any_own, *named):
+            if isinstance(each, int):
+                self.edge.check_allowed(caller, methods.LEASE_INFO, journal_pb2.LeaseInfoRequest(lease=each))
+            else:
+                span = journal_pb2.Range(start=each[0], end=each[1])
+                self.edge.check_allowed(caller, methods.SCAN, journal_pb2.ScanRequest(range=span))
 
     def view(self) -> View:
         """Return a view of this node's local state, which may be stale."""

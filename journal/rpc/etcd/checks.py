@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
@@ -35,6 +35,20 @@ def check(request: Operation) -> None:
         _written([request])
     if not isinstance(request, pb.RangeRequest) and request.ByteSize() > REQUEST_BYTES_MAX:
         raise Error.TOO_LARGE.failure()
+
+
+def named_in(request: Operation) -> Iterator[keys.Span | int]:
+    """Yield the key ranges and leases that a valid request names, in both branches of every transaction."""
+    if isinstance(request, pb.TxnRequest):
+        yield from (keys.span(compare.key, compare.range_end) for compare in request.compare)
+        for operation in (*operations(request.success), *operations(request.failure)):
+            yield from named_in(operation)
+    elif isinstance(request, pb.PutRequest):
+        yield keys.span(request.key, b"")
+        if request.lease:
+            yield keys.unsigned(request.lease)
+    else:
+        yield keys.span(request.key, request.range_end)
 
 
 def _longest_branch(request: pb.TxnRequest) -> int:

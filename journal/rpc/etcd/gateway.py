@@ -124,7 +124,7 @@ class Etcd(Api):
             if name.startswith(("Cluster/", "Maintenance/")):
                 self.backend.edge.check_allowed(request.caller, methods.STATUS, None)
             else:
-                self.backend.check_may_read(request.caller)
+                self.backend.check_may_use(request.caller)
         requests = await _converted(len(request.body), partial(parse, request.body, method.request))
         if method.client_streams:
             stream = _Stream(requests, request.caller, self._unsent)

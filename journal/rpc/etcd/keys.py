@@ -1,22 +1,18 @@
-"""The layout of etcd's state in the journal. No request can name a key outside ``PREFIX``. PURE."""
+"""Conversion of etcd's keys to the journal's. No request can name a key outside ``PREFIX``. PURE."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from journal.limits import KEY_BYTES_MAX
+from journal.model.etcd import COMPACTED as COMPACTED
+from journal.model.etcd import LEASES as LEASES
+from journal.model.etcd import PREFIX as PREFIX
+from journal.model.etcd import lease_key as lease_key
 from journal.offers import UINT64_MAX, prefix_range
 
-PREFIX: Final = b"etcd/"
 ALL: Final = prefix_range(PREFIX)
 ETCD_KEY_BYTES_MAX: Final = KEY_BYTES_MAX - len(PREFIX)
-
-COMPACTED: Final = b"synod/etcd/compacted"
-"""The key that holds the revision of the last etcd Compact call, in decimal. Older history is only hidden
-from etcd's clients: Synod's own processes share it, so only the journal's retention policy deletes it."""
-
-LEASES: Final = b"synod/etcd/lease/"
-"""Prefix of the marker key bound to each lease of an etcd client. Leases without one are hidden from etcd."""
 
 Span = tuple[bytes, bytes]
 """A half-open range of journal keys, empty unless start < end."""
@@ -50,7 +46,3 @@ def outside(key: bytes) -> bytes:
 def unsigned(lease: int) -> int:
     """Convert etcd's lease id, which may be negative, to the journal's. ``compares.signed`` reverts it."""
     return lease & UINT64_MAX
-
-
-def lease_key(lease: int) -> bytes:
-    return b"%b%016x" % (LEASES, lease)

@@ -12,7 +12,7 @@ from journal.rpc import methods
 from journal.rpc.call import CallFailed
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.backend import Backend
-from journal.rpc.etcd.checks import Operation, check, operations
+from journal.rpc.etcd.checks import Operation, check, named_in, operations
 from journal.rpc.etcd.counts import Counts
 from journal.rpc.etcd.errors import Error, over_limit
 from journal.rpc.etcd.plan import LABEL, Action, Plan
@@ -45,8 +45,10 @@ class Kv:
     async def serve(self, request: Operation, caller: Caller) -> Any:
         """Serve Range, Put, DeleteRange or Txn."""
         backend = self._backend
-        backend.check_may_read(caller)
+        backend.check_may_use(caller)
         check(request)
+        if caller.grant:
+            backend.check_may_use(caller, named_in(request))
         if isinstance(request, pb.RangeRequest) and all(
             field.name in _PLAIN_GET_FIELDS for field, _value in request.ListFields()
         ):

@@ -42,12 +42,12 @@ class Leases:
 
     async def grant(self, request: pb.LeaseGrantRequest, caller: Caller) -> pb.LeaseGrantResponse:
         backend = self._backend
-        backend.check_may_read(caller)
+        backend.check_may_use(caller)
         if request.TTL * 1000 > LEASE_TTL_MS_MAX:
             raise Error.TTL_TOO_LARGE.failure()
         began, ttl_s = self._edge.loop.time(), max(request.TTL, TTL_S_MIN)
         while True:
-            lease = keys.unsigned(request.ID) or _RANDOM.getrandbits(LEASE_ID_BITS) | 1
+            lease = keys.unsigned(request.ID) or _new_lease(caller)
             mutations = LeaseGrant(lease, ttl_s * 1000), Put(keys.lease_key(lease), b"", lease)
             verdict = await backend.commit(Offer(mutations, label=LABEL), caller)
             if isinstance(verdict, int):
@@ -60,8 +60,8 @@ class Leases:
 
     async def revoke(self, request: pb.LeaseRevokeRequest, caller: Caller) -> pb.LeaseRevokeResponse:
         backend, began = self._backend, self._edge.loop.time()
-        backend.check_may_read(caller)
         lease = keys.unsigned(request.ID)
+        backend.check_may_use(caller, [lease])
         while granted_at := await self._granted_at(lease):
             expect = ((keys.lease_key(lease), granted_at),)
             verdict = await backend.commit(Offer((LeaseRevoke(lease),), expect=expect, label=LABEL), caller)
@@ -92,7 +92,7 @@ class Leases:
             renewal.add_done_callback(done)
             renewals.add(renewal)
 
-        self._backend.check_may_read(conversation.caller)
+        self._backend.check_may_use(conversation.caller)
         try:
             async with self._requiring_leader() if needs_leader else nullcontext():
                 await Duplex[_Renewal](
@@ -156,12 +156,14 @@ class Leases:
         self, request: pb.LeaseTimeToLiveRequest, caller: Caller
     ) -> pb.LeaseTimeToLiveResponse:
         backend, response = self._backend, pb.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
-        backend.check_may_read(caller)
+        backend.check_may_use(caller, [keys.unsigned(request.ID)])
         view = await backend.current()
         backend.sign(response.header, view.revision)
         if view.lease_granted_at(number := keys.unsigned(request.ID)):
             lease = view.space.leases[number]
             bound = sorted(key for key in lease.keys if key.startswith(keys.PREFIX)) if request.keys else []
+            if caller.grant:
+                bound = [key for key in bound if caller.grant.has(key)]
             response.TTL = await self._seconds(backend.node.lease_left, number, otherwise=-1)
             if response.TTL >= 0:
                 response.grantedTTL = lease.ttl_ms // 1000
@@ -170,16 +172,29 @@ class Leases:
 
     async def list(self, _request: pb.LeaseLeasesRequest, caller: Caller) -> pb.LeaseLeasesResponse:
         backend = self._backend
-        backend.check_may_read(caller)
+        backend.check_may_use(caller)
         view = await backend.current()
-        response = await backend.run(lambda: _listed(view))
+        response = await backend.run(lambda: _listed(view, _markers_of(caller)))
         backend.sign(response.header, view.revision)
         return response
 
 
-def _listed(view: View) -> Steps[pb.LeaseLeasesResponse]:
+def _new_lease(caller: Caller) -> int:
+    if caller.identity is not None and caller.grant:
+        return caller.identity.new_lease(_RANDOM)
+    return _RANDOM.getrandbits(LEASE_ID_BITS) | 1
+
+
+def _markers_of(caller: Caller) -> keys.Span:
+    """Return the range of the marker keys of the leases that a caller may list."""
+    if caller.identity is not None and caller.grant:
+        return keys.lease_key(caller.identity.leases.start), keys.lease_key(caller.identity.leases.stop)
+    return prefix_range(keys.LEASES)
+
+
+def _listed(view: View, markers: keys.Span) -> Steps[pb.LeaseLeasesResponse]:
     response = pb.LeaseLeasesResponse()
-    for part in view.parts(prefix_range(keys.LEASES)):
+    for part in view.parts(markers):
         for key, record in part.rows:
             if key == keys.lease_key(record.lease):
                 response.leases.add(ID=signed(record.lease))

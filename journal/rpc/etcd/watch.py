@@ -15,7 +15,7 @@ from functools import partial
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from journal.errors import RevisionCompacted
+from journal.errors import PermissionDenied, RevisionCompacted
 from journal.node.fold.tails import TailChunk
 from journal.node.fold.watches import Watch
 from journal.rpc.call import CallFailed
@@ -76,7 +76,7 @@ class Watches:
         self.runs: Runs[Response] = Runs(backend.node.tails, backend.node.space)
 
     async def serve(self, conversation: BidiStream, needs_leader: bool) -> None:
-        self.backend.check_may_read(conversation.caller)
+        self.backend.check_may_use(conversation.caller)
         await self.backend.current(linearizable=False)
         await self.backend.edge.accept(conversation)
         await _Stream(self, conversation, needs_leader).run()
@@ -170,7 +170,7 @@ class _Stream:
             await self._backend.current(linearizable=False)
         view = self._backend.view()
         spec = WatchSpec.of(request, view.revision)
-        if why := self._refusal(request):
+        if why := self._refusal(request, spec):
             await self._send(
                 pb.WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=why)
             )
@@ -191,7 +191,11 @@ class _Stream:
         """The lowest revision at which a watch can start. A snapshot brings older versions, but no log."""
         return self._backend.node.space.slots.oldest_tail + 1
 
-    def _refusal(self, request: pb.WatchCreateRequest) -> str:
+    def _refusal(self, request: pb.WatchCreateRequest, spec: WatchSpec) -> str:
+        try:
+            self._backend.check_may_use(self._conversation.caller, [spec.span])
+        except PermissionDenied:  # as in etcd, the stream's other watches continue
+            return f"rpc error: code = PermissionDenied desc = {Error.DENIED.failure()}"
         if request.range_end not in (b"", b"\0") and (request.key or b"\0") >= request.range_end:
             return "mvcc: watcher range is empty"
         if request.watch_id and request.watch_id in self._watchers:

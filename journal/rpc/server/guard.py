@@ -5,7 +5,8 @@ There are two kinds of rules:
 * A caller may use only its own client ids, and a TLS caller without a certificate may only join. These are
   always enforced, because the journal's history records who made each offer.
 * The policy defines each role's permissions. Unless ``is_strict`` is set (``--roles enforce``), a violation
-  is only logged, once per kind, and the request is served.
+  is only logged, once per kind, and the request is served. An application is always refused: no program
+  from before the roles has such an identity.
 
 A plaintext caller, if plaintext is allowed at all, may do anything except impersonate an identity.
 """
@@ -17,7 +18,9 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from journal.errors import PermissionDenied
+from journal.model.etcd import lease_key
 from journal.node.requests.leader_calls import SUBMITS, Call, Kind
+from journal.offers import LEASE_REVOKE
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.server import generic
@@ -51,7 +54,7 @@ class Guard:
     """A node's authorizer, which installs itself on construction. Raises ``PermissionDenied`` to refuse."""
 
     def __init__(self, edge: Edge, policy: Policy | None, audit: Audit, *, is_strict: bool = True) -> None:
-        """If ``policy`` is None, every caller with an identity may do everything."""
+        """If ``policy`` is None, every identity but an application may do everything."""
         self._node = edge.node
         self._keys_max = edge.node.config.limits.scan_keys_max
         self._policy = policy
@@ -69,7 +72,9 @@ class Guard:
                 self._refuse(
                     caller, f"{caller} presented no certificate, and may not call {method.name}: join first"
                 )
-        elif self._policy is not None:
+        elif self._policy is None:
+            self._refuse_application(caller)
+        else:
             self._enforce(caller, self._policy.may_call(caller, method.path))
             if method is methods.SUBMIT:  # the hot path; ``check_offers`` authorizes its offers
                 return
@@ -86,8 +91,26 @@ class Guard:
         why = may_use_client_id(caller, client)
         if why:
             self._refuse(caller, why)
-        if caller.identity is not None and self._policy is not None:
+        if self._policy is None:
+            self._refuse_application(caller)
+        elif caller.identity is not None:
             self._enforce(caller, self._policy.may_offer(caller, offers, self._read))
+            if caller.identity.grant:
+                revoked = {each[1] for offer in offers for each in offer[6] if each[0] == LEASE_REVOKE}
+                for lease in revoked:
+                    self._enforce(caller, self._foreign_keys_of(lease, caller))
+
+    def _refuse_application(self, caller: Caller) -> None:
+        if caller.grant:
+            self._refuse(caller, f"{caller} is an application, and this node has no rules for those")
+
+    def _foreign_keys_of(self, lease: int, caller: Caller) -> str:
+        """Object if an application's lease has keys that are not its own, so that it cannot delete them.
+        An operator may have bound them, or an application whose digest is the same."""
+        held, grant, marker = self._node.space.leases.get(lease), caller.grant, lease_key(lease)
+        if grant is None or held is None or all(grant.has(key) or key == marker for key in held.keys):
+            return ""
+        return f"{caller} may not revoke a lease that has another identity's keys ({lease})"
 
     def _check_forwarded(self, call: Call) -> None:
         """Authorize a call forwarded by another node, which has already audited it."""
@@ -127,7 +150,7 @@ class Guard:
         """Act on a policy objection ``why``, if any: refuse in strict mode, otherwise log it."""
         if not why:
             return
-        if self._is_strict:
+        if self._is_strict or caller.grant:
             self._refuse(caller, why)
         kind = re.sub(r" \(.*\)", "", why.removeprefix(str(caller)), flags=re.DOTALL)
         if kind not in self._logged and len(self._logged) < KINDS_MAX:

@@ -21,6 +21,8 @@ def exchange(heartbeats: Heartbeats, request: pb.StatusRequest, caller: Caller, 
             )
             heartbeats.receive(heartbeat, time.monotonic())
         return
+    if caller.grant:  # these name the cluster's processes, and other applications' keys
+        return
     reply.processes.extend(pb.Heartbeat(**beat._asdict()) for beat in heartbeats.alive(time.monotonic()))
     reply.followed_by_older_clients.extend(heartbeats.followed_by_older_clients())
 

@@ -47,7 +47,7 @@ from journal.security.records import (
     revoked_key,
     token_key,
 )
-from journal.security.registrar import LOOPBACK, Registrar, fingerprint_of
+from journal.security.registrar import Registrar, fingerprint_of, hosts_for
 from journal.security.rotation import following, waits_for
 from journal.security.tokens import digest_of
 
@@ -141,7 +141,7 @@ class IdentityService:
         local_token = self._registrar.keyring.token(digest)
         if local_token is not None:  # created by `synod init`; there may be no quorum yet
             self._check(local_token, key_digest)
-            who = self._identity_for(local_token.name, local_token.role)
+            who = self._identity_for(local_token.name, local_token)
             self._check_not_revoked(who, local_token)
             certificate, issued = self._grant(who, request.public_key, local_token, caller, above=0)
             if who.role is not Role.NODE:  # the journal knows its members anyway
@@ -156,7 +156,7 @@ class IdentityService:
             )
         token = read_token(record.value)
         self._check(token, key_digest)
-        who = self._identity_for(token.name or request.name or os.urandom(4).hex(), token.role)
+        who = self._identity_for(token.name or request.name or os.urandom(4).hex(), token)
         self._check_not_revoked(who, token)
         prior = self._node.space.get(issued_key(who.short), None)
         # A balancer's records are stored under its name, so it may reuse that after a restore. An agent's
@@ -192,9 +192,11 @@ class IdentityService:
         if token.used_by and below > (read_issued(issued).serial if issued else 0):
             raise PermissionDenied(f"{who.short} was revoked: it needs a new join token")
 
-    def _identity_for(self, name: str, role: str) -> Identity:
+    def _identity_for(self, name: str, token: Token) -> Identity:
+        if token.grant and not token.name:  # its leases follow from its name
+            raise PermissionDenied("an application's token must name it")
         try:
-            return identity(self._node.config.cluster, role, name)
+            return identity(self._node.config.cluster, token.role, name, token.grant)
         except IdentityInvalid as error:
             raise InvalidRequest("name", str(error)) from None
 
@@ -203,7 +205,7 @@ class IdentityService:
     ) -> tuple[bytes, Issued]:
         """Issue a joining caller's certificate, valid for its token's hosts and its source address."""
         address = caller.address.rpartition(":")[0].strip("[]")
-        hosts = dict.fromkeys((*token.hosts, *LOOPBACK, *filter(None, [address])))
+        hosts = hosts_for(who, token.hosts, address)
         return self._registrar.grant(who, public_key, hosts, self._authorities(), above)
 
     # -- renewing -----------------------------------------------------------------------------

@@ -195,7 +195,7 @@ class Service:
             raise RevisionCompacted(at, Revision(space.compacted))
         return at
 
-    async def outcome(self, request: pb.OutcomeRequest, _caller: Caller) -> pb.OutcomeReply:
+    async def outcome(self, request: pb.OutcomeRequest, caller: Caller) -> pb.OutcomeReply:
         if len(request.client) > CLIENT_ID_BYTES_MAX:
             raise InvalidRequest(
                 "client", f"{len(request.client)} bytes is over CLIENT_ID_BYTES_MAX={CLIENT_ID_BYTES_MAX}"
@@ -206,7 +206,7 @@ class Service:
         reply = pb.OutcomeReply(revision=self._node.space.revision, history=self._node.history)
         verdict = self._node.outcome(request.client, request.sequence, request.base)
         if verdict is not None:
-            reply.verdict.CopyFrom(pack_verdict(verdict))
+            reply.verdict.CopyFrom(pack_verdict(caller.grant.redacted(verdict) if caller.grant else verdict))
         return reply
 
     # -- leases ---------------------------------------------------------------------------
@@ -238,15 +238,17 @@ class Service:
         verdicts: list[Verdict] = await self._edge.answer(
             lambda reply: self._node.submit(data, reply, caller, forward=True)
         )
-        return verdicts[0]
+        return caller.grant.redacted(verdicts[0]) if caller.grant else verdicts[0]
 
-    async def lease_info(self, request: pb.LeaseInfoRequest, _caller: Caller) -> pb.LeaseInfoReply:
+    async def lease_info(self, request: pb.LeaseInfoRequest, caller: Caller) -> pb.LeaseInfoReply:
         await self._edge.barrier(request.consistency, request.at_least)
         space = self._node.space
         lease = space.leases.get(request.lease)
         if lease is None:
             raise LeaseNotFound(request.lease)
         keys = sorted(key for key in lease.keys if key >= request.start)
+        if caller.grant:
+            keys = list(filter(caller.grant.has, keys))
         sizes = list(accumulate(map(len, keys)))
         count = max(bisect_right(sizes, request.limit_bytes), 1) if request.limit_bytes else len(keys)
         return pb.LeaseInfoReply(

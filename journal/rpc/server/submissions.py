@@ -78,9 +78,11 @@ class Submissions:
     def take(self, request: pb.SubmitRequest, reply: Callable[[Answer, int], None], caller: Caller) -> None:
         """Submit a request to the node; ``reply`` receives the result and its weight, now or later."""
         packed = request.HasField("packed")
-        number, values = request.id, request.receipt_values
+        number, values, grant = request.id, request.receipt_values, caller.grant
 
         def replied(result: list[Verdict] | JournalError) -> None:
+            if grant is not None and isinstance(result, list):
+                result = list(map(grant.redacted, result))
             reply(Answer(number, packed, values, result, True), _weight(result, packed, values))
 
         compare = not packed and bool(request.batch.client)

@@ -77,6 +77,8 @@ class _Content(NamedTuple):
     form: _Form
     searches: bool
     """See ``TailHub.take``."""
+    application: bytes = b""
+    """The start of an application's client ids. It is not told who made other commits, or their labels."""
 
 
 class Tails:
@@ -132,7 +134,9 @@ class Tails:
     ) -> None:
         """Send matching commits as they arrive, and periodic progress messages in between."""
         edge, hub, space = self._edge, self._edge.node.tails, self._edge.node.space
-        content = _Content(watch.interest, _form_of(request), request.quiet and bool(watch.interest))
+        application = f"{writer.caller}:".encode() if writer.caller.grant else b""
+        searches = request.quiet and bool(watch.interest)
+        content = _Content(watch.interest, _form_of(request), searches, application)
         while not edge.closing.done():
             if watch.first is not None:
                 try:
@@ -199,7 +203,7 @@ class Tails:
         if run is None:
             bytes_max = self._edge.node.config.limits.tail_message_bytes_max
             chunk = self._runs.take(watch, content, bytes_max, searches=content.searches)
-            pieces = list(_encode(chunk, content.wanted, content.form, bytes_max)) if chunk.commits else []
+            pieces = list(_encode(chunk, content, bytes_max)) if chunk.commits else []
             run = Run(chunk.last, pieces, sum([len(piece.body) for piece in pieces]))
             if pieces:
                 self._runs.put(chunk.first, content, run)
@@ -287,11 +291,20 @@ def checked_interest(request: pb.TailRequest) -> Interest:
     return interest([prefix for prefix in request.prefixes if prefix not in keys], request.keys)
 
 
-def _encode(chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> Iterator[Piece]:
+def _encode(chunk: TailChunk, content: _Content, bytes_max: int) -> Iterator[Piece]:
     """Yield the commits of a chunk for as many messages as are needed; none if the filter hides all."""
     batch: list[Commit] = []
+    wanted, form, _searches, application = content
     size, packed = 0, form is _Form.PACKED
-    for commit in wanted.of(chunk.commits):  # an unfiltered tail gets even a commit that changed nothing
+    commits = wanted.of(chunk.commits)  # an unfiltered tail gets even a commit that changed nothing
+    if application:
+        commits = [
+            commit
+            if commit.client.startswith(application)
+            else commit._replace(client=b"", sequence=0, label="")
+            for commit in commits
+        ]
+    for commit in commits:
         weight = 64 + len(commit.label)
         for key, value, _lease in commit.changes:
             weight += len(key) + len(value or b"") + _CHANGE_BYTES

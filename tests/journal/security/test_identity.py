@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from journal.limits import CLIENT_ID_BYTES_MAX
+from journal.security.grants import grant_of
 from journal.security.identity import (
     NAME_MAX,
     OWNED_LEASE,
@@ -43,7 +44,7 @@ def test_invalid_identity_error_names_the_invalid_part(text, named):
 def test_client_ids_encode_their_owner():
     rng = Random(1)
     for role in Role:
-        who = identity("prod", role, "n" * NAME_MAX)
+        who = identity("prod", role, "n" * NAME_MAX, grant_of([b"shop/"]) if role is Role.APP else None)
         first, second = who.new_client(rng), who.new_client(rng)
         assert first != second
         assert len(first) <= CLIENT_ID_BYTES_MAX

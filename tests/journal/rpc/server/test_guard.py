@@ -29,6 +29,7 @@ from journal.security.access import Access
 from journal.security.audit import Audit
 from journal.security.authority import Authority
 from journal.security.credentials import OWN, Credentials, Tls, host_name_of
+from journal.security.grants import grant_of
 from journal.security.identity import Role, identity, owner_of
 from journal.types import Revision
 from tests.journal.rpc.harness import CLUSTER, Served, guest, on_both, served
@@ -46,6 +47,7 @@ WRITABLE_KEYS: dict[Role, bytes] = {
     Role.SCHEDULER: b"cluster/prod/queue/q",
     Role.AGENT: b"cluster/prod/alive/a1",
     Role.READER: b"any",
+    Role.APP: b"shop/a",
     Role.BALANCER: b"balancer/process/a1",
 }
 """A key that each role may write, if any."""
@@ -135,7 +137,10 @@ class Guarded:
 
     def client(self, role: Role | str, name: str = NAME) -> Client:
         """Return a client with ``role``, or without a certificate if ``role`` is empty."""
-        own = made(self._folder / f"{role}-{name}", self._authority, role, name) if role else None
+        grant = grant_of([b"shop/"]) if role == Role.APP else None
+        own = (
+            made(self._folder / f"{role}-{name}", self._authority, role, name, grant=grant) if role else None
+        )
         endpoint = self.here.endpoint if own else self.here.direct_endpoint  # grpcio needs a certificate
         self._clients.append(Client(endpoint, own, self._authority.pem))
         return self._clients[-1]
@@ -198,6 +203,10 @@ def requests(client: Client, role: Role) -> dict[Method, Message]:
     }
 
 
+def documented(method: Method) -> str:
+    return "Admin/Status" if method is methods.ADMIN_STATUS else method.name
+
+
 async def check_calls(guarded_node: Guarded, *only: Method) -> None:
     """Call every method (or ``only``) as each role, and assert that the results match the documentation."""
     allowed = roles_page.calls()
@@ -211,7 +220,9 @@ async def check_calls(guarded_node: Guarded, *only: Method) -> None:
             request = by_method[method]
             if not only or method in only:
                 code, why = await client.call(method, request)
-                assert (code != DENIED) == (role in allowed[method.name]), f"{method.path} by {role}: {why}"
+                assert (code != DENIED) == (role in allowed[documented(method)]), (
+                    f"{method.path} by {role}: {why}"
+                )
 
 
 OTHER_AGENT = identity(CLUSTER, "agent", "a2")
@@ -360,9 +371,9 @@ async def test_non_strict_roles_log_violations_instead_of_refusing(tmp_path):
             for entry in guarded_node.here.log.named("roles.would_refuse")
         ]
         assert reasons == [
-            "call Journal/Submit: agent, api, balancer, node, operator and scheduler may",
+            "call Journal/Submit: agent, api, app, balancer, node, operator and scheduler may",
             "put task records (cluster/prod/task/i/1): api, node, operator and scheduler may",
-            "call Journal/SubmitOnce: agent, api, balancer, node, operator and scheduler may",
+            "call Journal/SubmitOnce: agent, api, app, balancer, node, operator and scheduler may",
             "put queue records (cluster/prod/queue/1): api, node, operator and scheduler may",
         ]
         assert "client ids" in await reader.offer(Put(b"x", b""), client=b"me"), (

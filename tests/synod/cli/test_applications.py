@@ -1,0 +1,234 @@
+"""Applications share a secure cluster of three nodes. They call a follower, so their writes are forwarded."""
+
+from __future__ import annotations
+
+import base64
+import ssl
+from contextlib import ExitStack
+from functools import partial
+from itertools import islice
+from random import Random
+
+import grpc
+import httpx
+import pytest
+
+from journal import recipes, sync
+from journal.client import OfferRejected
+from journal.errors import PermissionDenied
+from journal.offers import Offer, Put
+from journal.rpc import methods
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.pb import journal_pb2
+from journal.security.credentials import OWN, TRUSTED, Credentials
+from journal.security.registrar import hosts_in
+from tests.support.journal.etcd import Client, txn
+from tests.support.secure_machines import Machines
+from tests.support.waiting import DEADLINE_S, until
+from tests.synod.cli.conftest import synod_alone
+
+pytestmark = pytest.mark.slow
+
+DENIED = ("PERMISSION_DENIED", "etcdserver: permission denied")
+
+
+class Site:
+    def __init__(self, machines, stack):
+        self.machines, self.stack = machines, stack
+        self.endpoints, self.operator = machines.target[1].split(","), machines.folder / machines.target[3]
+        leader = self.journal(self.operator).status().leader
+        self.follower = self.endpoints[leader % len(self.endpoints)]
+
+    def issue(self, name, *options):
+        folder, node = self.machines.folder / name, self.machines.folder / "node 1"
+        done = synod_alone("ca", "issue", "app", name, *options, f"--dir={folder}", f"--node-dir={node}")
+        assert done.code == 0, done
+        return folder
+
+    def journal(self, folder):
+        return self.stack.enter_context(sync.connect(self.endpoints, identity=folder))
+
+    def etcd(self, folder):
+        own = (folder / OWN).read_bytes()
+        tls = grpc.ssl_channel_credentials((folder / TRUSTED).read_bytes(), own, own)
+        return self.stack.enter_context(Client(self.follower, tls))
+
+    def http(self, folder):
+        context = ssl.create_default_context(cafile=folder / TRUSTED)
+        context.load_cert_chain(folder / OWN)
+        options = {"verify": context, "trust_env": False, "timeout": DEADLINE_S}
+        return self.stack.enter_context(httpx.Client(base_url=f"https://{self.follower}", **options))
+
+    def call(self, folder, method, request):
+        """Call the journal's API at the follower."""
+        stub = self.etcd(folder).channel.unary_unary(method.path, methods.encode, method.decode_reply)
+        return stub(request, timeout=DEADLINE_S)
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    machines = Machines(tmp_path_factory.mktemp("applications"))
+    with ExitStack() as stack:
+        stack.callback(machines.stop)
+        for node in ("node 1", "node 2", "node 3"):
+            machines.start(node, "--roles", "warn")  # which must not apply to applications
+        ready = machines.synod("status", "--wait", "120")
+        assert ready.code == 0, ready
+        yield Site(machines, stack)
+
+
+def first_commits(tail, count):
+    return list(islice((commit for message in tail for commit in message.commits), count))
+
+
+def test_a_grant_lasts_from_its_token_through_renewal_until_revocation(site, synod):
+    options = "--name", "viewer", "--prefix", "menu/", "--prefix", "news/", "--read-only", "--json"
+    token = synod("token", "create", "app", *options, *site.machines.target).json["token"]
+    folder, at = site.machines.folder / "viewer", site.machines.target[:2]
+    assert synod("join", token, *at, "--dir", str(folder)).code == 0
+    viewer, joined = (*at, "--identity", str(folder)), (folder / OWN).read_bytes()
+    site.journal(site.operator).put(b"news/a", b"fresh")
+    assert synod("ca", "renew", *viewer).code == 0
+    assert (folder / OWN).read_bytes() != joined and hosts_in((folder / OWN).read_bytes()) == []
+    assert "fresh" in synod("get", "news/a", *viewer).out
+    assert "its keys begin with menu/, news/" in synod("get", "other", *viewer).err
+    assert "it is read-only" in synod("put", "news/a", "b", *viewer).err
+    etcd = site.etcd(folder)
+    assert etcd.items(b"news/", b"news0") == {}
+    for write in (pb.PutRequest(key=b"news/a"), pb.LeaseGrantRequest(TTL=60)):
+        assert etcd.outcome(write) == DENIED
+    assert synod("revoke", "app/viewer", *site.machines.target).code == 0
+    until(lambda: "app/viewer was revoked" in synod("get", "news/a", *viewer).err)
+    assert synod("revoke", "app/unseen", "--unlisted", *site.machines.target).code == 0
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        (["app"], "needs 1 to 16 prefixes"),
+        (["app", "--prefix="], "must have 1 to 128 bytes"),
+        (["app", "--prefix=shop/", "--prefix=clu"], "overlaps cluster/"),
+        (["app", "--prefix=etcd/shop/"], "all keys of etcd's API"),
+        (["operator", "--prefix=shop/"], "are for the role app"),
+        (["operator", "--read-only"], "are for the role app"),
+    ],
+)
+def test_a_bad_grant_is_not_issued(site, synod, tmp_path, words, why):
+    assert why in synod("token", "create", *words, "--name=a", *site.machines.target).err
+    assert why in synod("ca", "issue", *words, "a", f"--dir={tmp_path}/a", f"--node-dir={tmp_path}").err
+
+
+def test_the_journals_api_shows_an_application_nothing_of_others(site):
+    folder = site.issue("shop", "--prefix=shop/")
+    shop, operator = site.journal(folder), site.journal(site.operator)
+    before = shop.revision()
+    operator.offer(Offer((Put(b"shop/a", b"1"), Put(b"bank/a", b"1")), label="private"))
+    shop.offer(Offer((Put(b"shop/b", b"2"),), label="own"))
+    with operator.tail(before, [b"shop/"]) as tail:  # its encoded commits must not be reused
+        assert first_commits(tail, 1)[0].label == "private"
+    with shop.tail(before, [b"shop/"]) as tail:
+        foreign, own = first_commits(tail, 2)
+    assert (foreign.client, foreign.label, len(foreign.changes), own.label) == (b"", "", 1, "own")
+    with pytest.raises(OfferRejected) as conflict:
+        shop.offer(Offer((Put(b"shop/a", b"2"),), expect=((b"shop/a", 0),)))
+    assert (conflict.value.receipt.key, conflict.value.receipt.label) == (b"shop/a", "")
+    for refused in (partial(shop.get, b"bank/a"), partial(shop.scan, b"", b""), partial(shop.put, b"a", b"")):
+        with pytest.raises(PermissionDenied):
+            refused()
+    with pytest.raises(PermissionDenied), shop.tail(0) as tail:
+        next(tail)
+    outcome = journal_pb2.OutcomeRequest(client=Credentials(site.operator).identity.new_client(Random(1)))
+    put = journal_pb2.SubmitRequest(batch={"offers": [{"mutations": [{"put": {"key": b"bank/a"}}]}]})
+    for method, request in ((methods.OUTCOME, outcome), (methods.SUBMIT_ONCE, put)):
+        with pytest.raises(grpc.RpcError, match="PERMISSION_DENIED"):
+            site.call(folder, method, request)
+    heartbeat = journal_pb2.StatusRequest(heartbeat={"program": "api", "name": "a", "is_listed": True})
+    site.call(site.operator, methods.STATUS, heartbeat)
+    assert site.call(site.operator, methods.STATUS, journal_pb2.StatusRequest()).processes
+    assert not site.call(folder, methods.STATUS, journal_pb2.StatusRequest()).processes
+
+
+def test_recipes_work_within_a_prefix(site):
+    jobs = site.journal(site.issue("jobs", "--prefix=jobs/"))
+    with recipes.lock(jobs, b"jobs/lock") as held, recipes.semaphore(jobs, b"jobs/permits", 2):
+        jobs.offer(held.fenced(Put(b"jobs/done", b"1")))
+    recipes.enqueue(jobs, b"jobs/queue", b"first")
+    with recipes.take(jobs, b"jobs/queue") as taken:
+        assert taken.value == b"first"
+    assert recipes.count(jobs, b"jobs/count") == 1
+
+
+def test_etcds_api_confines_keys_and_leases(site):
+    folder = site.issue("one", "--prefix=one/")
+    one, two, operator = (
+        site.etcd(folder),
+        site.etcd(site.issue("two", "--prefix=two/")),
+        site.etcd(site.operator),
+    )
+    own, other = (each(pb.LeaseGrantRequest(TTL=600)).ID for each in (one, two))
+    revision = one.put(b"one/a", lease=own)
+    two.put(b"two/a", lease=other)
+    past = txn(success=[pb.RangeRequest(key=b"one/a", revision=revision), pb.PutRequest(key=b"one/b")])
+    assert one(past).responses[0].response_range.count == 1
+    assert [lease.ID for lease in one(pb.LeaseLeasesRequest()).leases] == [own]
+    foreign = pb.RangeRequest(key=b"two/a")
+    refused = [
+        foreign,
+        pb.RangeRequest(key=b"one/", range_end=b"\0", count_only=True),
+        pb.PutRequest(key=b"two/absent", ignore_value=True),
+        pb.PutRequest(key=b"one/a", lease=12345),
+        pb.DeleteRangeRequest(key=b"one/", range_end=b"two0"),
+        txn([pb.Compare(key=b"two/a")]),
+        txn([pb.Compare(key=b"one/a", range_end=b"z")]),
+        txn(success=[pb.PutRequest(key=b"one/a"), txn(success=[foreign])]),
+        txn(failure=[foreign]),
+        pb.CompactionRequest(revision=1),
+    ]
+    for lease in (other, 12345, -1):
+        refused += [pb.LeaseGrantRequest(ID=lease, TTL=60), pb.LeaseRevokeRequest(ID=lease)]
+        refused += [pb.LeaseKeepAliveRequest(ID=lease), pb.LeaseTimeToLiveRequest(ID=lease, keys=True)]
+    assert [request for request in refused if one.outcome(request) != DENIED] == []
+    with one.watch(key=b"one/", range_end=b"\0", start_revision=1) as watch:
+        assert (answer := next(watch)).canceled and answer.cancel_reason.endswith(DENIED[1])
+        watch.send(pb.WatchRequest(create_request={"key": b"one/a", "start_revision": revision}))
+        assert next(watch).created and next(watch).events[0].kv.key == b"one/a"
+
+    operator.put(b"two/b", lease=own)  # as after a collision of two names' digests
+    assert one(pb.LeaseTimeToLiveRequest(ID=own, keys=True)).keys == [b"one/a"]
+    assert site.call(folder, methods.LEASE_INFO, journal_pb2.LeaseInfoRequest(lease=own)).keys == [
+        b"etcd/one/a"
+    ]
+    assert one.outcome(pb.LeaseRevokeRequest(ID=own)) == DENIED
+    operator.put(b"two/b")
+    one(pb.LeaseRevokeRequest(ID=own))
+    assert one.items(b"one/", b"one0") == {b"one/b": b""}
+
+
+def test_two_patroni_clusters_do_not_see_each_other(site):
+    """These are the calls of Patroni's ``Etcd3`` class, which speaks JSON."""
+
+    def key(scope, name=""):
+        return base64.b64encode(f"/service/{scope}{name}".encode()).decode()
+
+    def post(scope, path, **fields):
+        reply = clients[scope].post(f"/v3/{path}", json=fields)
+        return reply.json() if reply.is_success else reply.status_code
+
+    clients = {scope: site.http(site.issue(scope, f"--prefix=/service/{scope}/")) for scope in ("a", "b")}
+    for scope, other in ("ab", "ba"):
+        assert clients[scope].get("/version").is_success
+        assert len(post(scope, "cluster/member/list")["members"]) == 3
+        lease = post(scope, "lease/grant", TTL=30)["ID"]
+        assert post(scope, "lease/keepalive", ID=lease)["result"]["TTL"] == "30"
+        post(scope, "kv/put", key=key(scope, "/members/one"), value="eA==", lease=lease)
+        leader = {"key": key(scope, "/leader")}
+        absent = [{**leader, "target": "CREATE", "create_revision": "0"}]
+        take = [{"request_put": {**leader, "value": "eA==", "lease": lease}}]
+        assert post(scope, "kv/txn", compare=absent, success=take)["succeeded"]
+        own, foreign = ({"key": key(name, "/"), "range_end": key(name, "0")} for name in (scope, other))
+        assert post(scope, "kv/range", **own)["count"] == "2"
+        watch = {"create_request": {**own, "start_revision": 1}}
+        with clients[scope].stream("POST", "/v3/watch", json=watch) as reply:
+            assert any("events" in line for line in reply.iter_lines())
+        assert post(scope, "kv/range", **foreign) == post(scope, "kv/deleterange", **foreign) == 403
+        assert post(scope, "kv/deleterange", **leader)["deleted"] == "1"
