@@ -497,6 +497,12 @@ class Harness:
         self._samples.write(json.dumps(sample, separators=(",", ":")) + "\n")
         self._samples.flush()
 
+    async def notice_exits(self) -> None:
+        """Report unexpected exits now: a restart before the next sample would hide them."""
+        for node in self.nodes:
+            if self.cluster.pid(node) is None:
+                self._handle_exit(node)
+
     def _handle_exit(self, node: int) -> None:
         """Report a node's exit as a problem, unless the nemesis killed it or made its disk fail."""
         if node in self.down:

@@ -36,9 +36,12 @@ Call = Callable[..., Awaitable[T]]
 Fields = dict[str, Any]
 
 
-def record_calls(journal: Journal, recorder: Recorder, name: str) -> None:
-    """Record the calls of ``journal``, which has made none yet, as those of the session ``name``."""
-    calls = _Calls(recorder, name, journal._submitter.client)
+def record_calls(journal: Journal, recorder: Recorder, name: str, before_compaction: Call[None]) -> None:
+    """Record the calls of ``journal``, which has made none yet, as those of the session ``name``.
+
+    ``before_compaction`` must record the commits so far: the check needs them all.
+    """
+    calls = _Calls(recorder, name, journal._submitter.client, before_compaction)
     for owner, method, wrapper in (
         (journal._submitter, "enqueue", calls.enqueue),
         (journal._submitter, "_deliver", calls.answer),
@@ -58,10 +61,11 @@ def record_calls(journal: Journal, recorder: Recorder, name: str) -> None:
 class _Calls:
     """The wrappers. Each takes the method that it wraps, and then that method's arguments."""
 
-    def __init__(self, recorder: Recorder, name: str, client: bytes) -> None:
+    def __init__(self, recorder: Recorder, name: str, client: bytes, before_compaction: Call[None]) -> None:
         self._recorder = recorder
         self._name = name
         self._client = client
+        self._before_compaction = before_compaction
         self._offers: dict[int, int] = {}
         """The operation of each offer, by its sequence number."""
 
@@ -152,6 +156,7 @@ class _Calls:
         return await self.keep_alive(lambda _lease: method(connection, lease, *rest), lease)
 
     async def compact(self, method: Call[int], revision: int, **terms: Any) -> int:
+        await self._before_compaction()
         call = partial(method, revision, **terms)
         return await self._call("compact", lambda: {"revision": revision}, call, lambda _: {"ended": True})
 

@@ -11,6 +11,7 @@ import random
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Literal, Unpack
 
@@ -78,6 +79,7 @@ class Cluster:
         self._seeds: list[int] = []
         self.fault_count = 0
         """How many faults ``chaos`` has begun."""
+        self._tail: TailRecorder | None = None
         self._background: list[Callable[[], None]] = []
         with ExitStack() as stack:
             stack.enter_context(guarded(cluster))
@@ -123,13 +125,22 @@ class Cluster:
             yield journal
 
     def _record(self, journal: client.Journal) -> None:
-        record_calls(journal, self._recorder, f"client{next(self._numbers)}")
+        catch_up = partial(trio.to_thread.run_sync, self._loop.call, self._catch_up)
+        record_calls(journal, self._recorder, f"client{next(self._numbers)}", catch_up)
 
     async def _follow(self) -> None:
         """Record the commits as they come: a compaction may remove them before the end."""
         with suppress(JournalError):  # the check reports a gap
             async with self._harness.journal() as journal:
-                await TailRecorder(journal, self._recorder, "live-tail").run()
+                self._tail = TailRecorder(journal, self._recorder, "live-tail")
+                await self._tail.run()
+
+    async def _catch_up(self) -> None:
+        with suppress(JournalError, trio.TooSlowError):  # the caller's own request reports an outage
+            async with self._harness.journal() as journal:
+                revision = await journal.revision()
+            if self._tail is not None:
+                await self._tail.reach(revision)
 
     # -- faults ----------------------------------------------------------------------------
 
@@ -164,6 +175,7 @@ class Cluster:
 
         If no node is left paused or cut off, and a majority is up, wait until they have caught up.
         """
+        self._notice_exits()
         down = [node for node in self._local.nodes if self._local.pid(node) is None]
         for node in self._undone("kill", nodes) or down:
             if node not in down:
@@ -231,7 +243,12 @@ class Cluster:
                 await INJECTORS[fault.kind](self._harness, fault, self._harness.by_rank(fault.ranks))
             await trio.sleep(fault_round.calm_s)
 
+    def _notice_exits(self) -> None:
+        if self._background:
+            self._loop.call(self._harness.notice_exits)
+
     def _recover(self) -> None:
+        self._notice_exits()
         self._loop.call(self._harness.heal)
         self._cuts = {}
         for kind, node in list(self._faults):

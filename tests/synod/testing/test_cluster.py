@@ -15,6 +15,7 @@ from journal.offers import Offer, Put
 from journal.recipes import lock
 from synod.chaos.schedule import UNPRIVILEGED, unprivileged_rounds
 from synod.history import load
+from synod.history.client import TailRecorder
 from synod.local import LocalClusterError
 from tests.support.waiting import until
 
@@ -138,3 +139,22 @@ def test_the_faults_suit_any_size_and_end_before_a_default_timeout(nodes):
     for _, each in zip(range(50), unprivileged_rounds(1, nodes), strict=False):
         [fault] = each.faults
         assert fault.ranks and fault.for_s <= 4
+
+
+@pytest.fixture
+def lagging_tail(monkeypatch):
+    """The recording tail starts only when somebody waits for it."""
+    awaited, run, reach = trio.Event(), TailRecorder.run, TailRecorder.reach
+
+    async def run_late(self):
+        await awaited.wait()
+        await run(self)
+
+    monkeypatch.setattr(TailRecorder, "run", run_late)
+    monkeypatch.setattr(TailRecorder, "reach", lambda *given: awaited.set() or reach(*given))
+
+
+@pytest.mark.synod(nodes=1)
+def test_a_compaction_waits_until_the_commits_that_it_removes_are_recorded(lagging_tail, synod_cluster):
+    with synod_cluster.connect() as journal:
+        journal.compact(journal.offer_many([Offer((Put(b"a", b"1"),))] * 5)[-1])

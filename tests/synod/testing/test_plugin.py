@@ -40,6 +40,9 @@ def test_lost_write(synod_cluster, monkeypatch):
     with synod_cluster.connect() as journal:
         journal.put(b"a", b"2", lease=7)
 
+def test_crash(synod_cluster):
+    synod_cluster._local.kill_node(1)
+
 def test_own_mistake(synod_cluster):
     assert False
 
@@ -88,10 +91,11 @@ def test_the_tutorials_tests_pass(tmp_path):
 
 def test_a_stale_read_and_a_lost_write_fail_a_test_without_assertions_and_leave_a_report(tmp_path):
     output = run_pytest(tmp_path, PLANTED).stdout
-    assert "3 failed, 2 errors" in output, output
+    assert "4 failed, 2 errors" in output, output
     assert "[STALE_READ]" in output and "[LOST]" in output
     reports = [Path(path).read_text() for path in dict.fromkeys(re.findall(r"report: (\S+html)", output))]
-    for report, reason in zip(reports, ("[STALE_READ]", "[LOST]", "AssertionError"), strict=True):
+    reasons = "[STALE_READ]", "[LOST]", "node 1 exited unexpectedly", "AssertionError"
+    for report, reason in zip(reports, reasons, strict=True):
         assert reason in report and "FAILED" in report
     assert "expected nodes= or agents=, got 'node'" in output
     assert "nodes: expected a number from 1 to 9, got '5'" in output
