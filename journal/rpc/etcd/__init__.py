@@ -14,5 +14,6 @@ The I/O layer:
 
 * ``backend``: the handlers' interface to the node. ``offers``: exactly-once submission.
 * ``kv``, ``watch``, ``leases``, ``members``: the handlers. ``api``: dispatch of methods to handlers.
+* ``locks``: the Lock and Election services, as a client of those handlers.
 * ``gateway``: the same methods as JSON over HTTP/1.1.
 """

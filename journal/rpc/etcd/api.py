@@ -14,10 +14,11 @@ from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.errors import Error
 from journal.rpc.etcd.kv import Kv
 from journal.rpc.etcd.leases import Leases
+from journal.rpc.etcd.locks import Contender
 from journal.rpc.etcd.members import Members
 from journal.rpc.etcd.watch import Watches
 from journal.rpc.methods import Method
-from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.pb import etcd_election_pb2, etcd_lock_pb2, etcd_pb2
 from journal.rpc.server.dialect import MethodHandler
 from journal.rpc.server.edge import BidiStream, Edge, decoded
 from journal.security.policy import Caller
@@ -26,18 +27,27 @@ METHODS: Final[Mapping[str, Method]] = {
     f"{service.name}/{method.name}": Method(
         service.full_name,
         method.name,
-        getattr(pb, method.input_type.name),
-        getattr(pb, method.output_type.name),
+        getattr(module, method.input_type.name),
+        getattr(module, method.output_type.name),
         method.client_streaming,
         method.server_streaming,
     )
-    for service in pb.DESCRIPTOR.services_by_name.values()
+    for module in (etcd_pb2, etcd_lock_pb2, etcd_election_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 }
 
 STREAMS_MAX: Final = 8_192
 """Limit on etcd's watch and keep-alive streams, well below a node's call limit: agents need streams too."""
 
+_OF_CONTENDERS: Final[Mapping[str, Callable[[Contender, Any], Awaitable[Any]]]] = {
+    "Lock/Lock": Contender.lock,
+    "Lock/Unlock": Contender.unlock,
+    "Election/Campaign": Contender.campaign,
+    "Election/Proclaim": Contender.proclaim,
+    "Election/Leader": Contender.leader,
+    "Election/Resign": Contender.resign,
+}
 _PACKAGES: Final = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.")
 _INSTEAD: Final = {
     "Auth": "callers are known by their certificates: `synod token`, `synod ca issue`, `synod revoke`",
@@ -50,8 +60,6 @@ _INSTEAD: Final = {
     "Maintenance/Defragment": "space is given back by itself after `synod compact`",
     "Maintenance/Hash": "use `synod verify`",
     "Maintenance/HashKV": "use `synod verify`",
-    "Lock": "lock by Txn, Watch and Lease, as `etcdctl lock` does",
-    "Election": "elect by Txn, Watch and Lease, as `etcdctl elect` does",
 }
 
 
@@ -82,9 +90,13 @@ class Api:
             "Maintenance/Status": members.status,
             "Maintenance/Alarm": members.alarm,
         }
-        self._streams = {"Watch/Watch": Watches(backend).serve, "Lease/LeaseKeepAlive": leases.keep_alive}
+        self._streams: dict[str, Callable[[BidiStream, bool], Awaitable[None]]] = {
+            "Watch/Watch": Watches(backend).serve,
+            "Lease/LeaseKeepAlive": leases.keep_alive,
+            "Election/Observe": self._observe,
+        }
         self._open_streams = 0
-        assert {*self._unary, *self._streams} == METHODS.keys()
+        assert {*self._unary, *self._streams, *_OF_CONTENDERS} == METHODS.keys()
 
     def serving(self, path: str, metadata: Mapping[str, str]) -> MethodHandler | None:
         """Return the handler of the gRPC method at ``path``; None if it is not in one of etcd's packages."""
@@ -100,6 +112,8 @@ class Api:
         """Serve a unary method. With ``needs_leader``, fail at once instead of waiting for an election."""
         with self.backend.translating():
             self._check_leader(needs_leader)
+            if name in _OF_CONTENDERS:
+                return await _OF_CONTENDERS[name](Contender(self, needs_leader, caller), decoded(request))
             return await self._unary[name](decoded(request), caller)
 
     async def converse(self, name: str, needs_leader: bool, conversation: BidiStream) -> None:
@@ -112,6 +126,9 @@ class Api:
                 await self._streams[name](conversation, needs_leader)
             finally:
                 self._open_streams -= 1
+
+    async def _observe(self, conversation: BidiStream, needs_leader: bool) -> None:
+        await Contender(self, needs_leader, conversation.caller).observe(conversation)
 
     def _check_leader(self, needs_leader: bool) -> None:
         if needs_leader and not self.backend.has_leader:

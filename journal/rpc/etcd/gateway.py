@@ -9,10 +9,11 @@ import asyncio
 import json
 import re
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
+from math import inf
 from typing import Any, Final, TypeVar
 
 import grpc.aio
@@ -30,6 +31,7 @@ from journal.rpc.etcd.errors import Error, invalid
 from journal.rpc.etcd.members import CLUSTER_VERSION, VERSION
 from journal.rpc.etcd.wire import LongRange
 from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.server.dialect import DISCONNECTED
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
@@ -39,7 +41,7 @@ BODY_BYTES_MAX: Final = REQUEST_BYTES_MAX * 4 // 3 + 256 * 1024
 """Limit on an HTTP body: the largest etcd request in base64, plus an allowance for field names."""
 STREAM_REQUESTS_MAX: Final = 1_024
 FIRST_RESPONSE_S: Final = 20.0
-"""Timeout for a stream's first response. Until then, a client's disconnect would go unnoticed."""
+"""Timeout for a stream's first response."""
 INLINE_BYTES_MAX: Final = 16 * 1024
 """Messages above this size are converted to or from JSON in a thread, so as not to stall the node."""
 UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -65,8 +67,11 @@ _NAMES: Final = {
     **{f"maintenance/{verb.lower()}": f"Maintenance/{verb}" for verb in ("Defragment", "Hash", "HashKV")},
     "maintenance/transfer-leadership": "Maintenance/MoveLeader",
     "auth/authenticate": "Auth/Authenticate",
+    **{name.lower(): name for name in METHODS if name.startswith(("Lock/", "Election/"))},
 }
+_WAITING: Final = ("Lock/Lock", "Election/Campaign")
 _HTTP_STATUSES: Final = {
+    Status.UNKNOWN: HTTPStatus.INTERNAL_SERVER_ERROR,
     Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
     Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
     Status.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
@@ -126,14 +131,17 @@ class Etcd(Api):
             else:
                 self.backend.check_may_use(request.caller)
         requests = await _converted(len(request.body), partial(parse, request.body, method.request))
-        if method.client_streams:
+        if method.server_streams:
             stream = _Stream(requests, request.caller, self._unsent)
-            first = await stream.open(partial(self.converse, name, needs_leader))
+            timeout_s = FIRST_RESPONSE_S if method.client_streams else inf  # an election may have no leader
+            handler = partial(self.converse, name, needs_leader)
+            first = await _while_connected(partial(stream.open, handler, timeout_s))
             return Reply(first, content_type="application/json", stream=stream)
         if len(requests) > 1:
             raise invalid(f"expected one JSON object, got {len(requests)}")
         message = requests[0] if requests else method.request()
-        response = await bridge.host().run(self.call, name, needs_leader, message, request.caller)
+        call = partial(bridge.host().run, self.call, name, needs_leader, message, request.caller)
+        response = await (_while_connected(call) if name in _WAITING else call())
         if isinstance(response, LongRange):
             listed = _RangeBody(response, self._unsent)
             listed.hold(response.ByteSize(), Error.TOO_MANY_REQUESTS)
@@ -217,7 +225,7 @@ class _Stream(_CountedBody):
     async def send_initial_metadata(self, _metadata: Any, /) -> None:
         """Do nothing: the HTTP headers wait for the first response, so that an error gets its own status."""
 
-    async def open(self, handler: Callable[[_Stream], Any]) -> bytes:
+    async def open(self, handler: Callable[[_Stream], Any], timeout_s: float) -> bytes:
         """Start the handler and return its first response as JSON. On success, call ``aclose`` later."""
 
         async def serve() -> None:
@@ -232,7 +240,7 @@ class _Stream(_CountedBody):
             raise invalid("expected at least one JSON object, got none")
         self._serving = bridge.host().loop.create_task(serve())
         try:
-            with trio.move_on_after(FIRST_RESPONSE_S):
+            with trio.move_on_after(timeout_s):
                 return await self._line()
         except BaseException:
             await self.aclose()
@@ -266,6 +274,25 @@ class _Stream(_CountedBody):
     async def aclose(self) -> None:
         self.release()
         self._serving.cancel()
+
+
+async def _while_connected(wait: Callable[[], Awaitable[T]]) -> T:
+    """Return the result of ``wait``, but cancel it if the client disconnects."""
+    failure = Error.TIMED_OUT.failure()
+
+    async def cancel_at_disconnect() -> None:
+        await DISCONNECTED.get().wait()
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cancel_at_disconnect)
+        try:
+            return await wait()
+        except CallFailed as error:  # kept, because the nursery would wrap it in a group
+            failure = error
+        finally:
+            nursery.cancel_scope.cancel()
+    raise failure
 
 
 def parse(body: bytes, kind: type[Message]) -> list[Message]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from contextvars import ContextVar
 from dataclasses import replace
 from http import HTTPStatus
 from typing import Any, NamedTuple, Protocol
@@ -25,11 +26,14 @@ BODIES_BYTES_MAX = 64 * 1024 * 1024
 _UNREAD_BYTES = 64 * 1024
 _ARRIVALS_MAX = 1_024
 
+DISCONNECTED: ContextVar[trio.Event] = ContextVar("disconnected")
+"""In ``Dialect.respond``: the event that is set when the request's connection ends."""
+
 
 class MethodHandler(NamedTuple):
     method: Method
     handler: Callable[..., Awaitable[Any]]
-    """A ``Handler``, or a ``DuplexHandler`` if the client streams. It must authorize each request itself."""
+    """A ``Handler``, or a ``DuplexHandler`` if the server streams. It must authorize each request itself."""
 
 
 class Dialect(Protocol):
@@ -87,6 +91,7 @@ class Http1:
                 nursery.start_soon(self._serve, server, connection)
 
     async def _serve(self, server: HttpServer, connection: BridgedStream) -> None:
+        DISCONNECTED.set(connection.disconnected)
         try:
             await server.serve_entered(connection, connection.caller, connection.abort)
         finally:
@@ -103,9 +108,10 @@ class BridgedStream(asyncio.Protocol, trio.abc.Stream):
     def __init__(self, transport: asyncio.Transport, caller: Caller, trusted_until: float) -> None:
         self.caller = caller
         self.trusted_until = trusted_until
+        self.disconnected = trio.Event()
         self._transport = transport
         self._unread = bytearray()
-        self._is_paused = self._is_lost = False
+        self._is_paused = False
         self._readable, self._writable = trio.Event(), trio.Event()
         transport.set_write_buffer_limits(high=0)  # so a send completes once the kernel has all the data
         transport.set_protocol(self)
@@ -122,7 +128,7 @@ class BridgedStream(asyncio.Protocol, trio.abc.Stream):
         self._readable.set()
 
     def connection_lost(self, _error: Exception | None) -> None:
-        self._is_lost = True
+        self.disconnected.set()
         self._readable.set()
         self._writable.set()
 
@@ -137,7 +143,7 @@ class BridgedStream(asyncio.Protocol, trio.abc.Stream):
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         await trio.lowlevel.checkpoint()
-        if not (self._unread or self._is_lost):
+        if not (self._unread or self.disconnected.is_set()):
             self._readable = trio.Event()
             self._transport.resume_reading()
             await self._readable.wait()

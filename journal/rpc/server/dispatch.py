@@ -316,7 +316,7 @@ class Dispatcher:
             return _refused(failure.status, failure.text)
         if served is None:
             return _refused(_UNIMPLEMENTED, f"this node has no method {path!r}")
-        if served.method.client_streams:
+        if served.method.server_streams:
             return _Route(begin=partial(self._answer_duplex, *served))
         return _Route(partial(self._answer_in_dialect, *served))
 

@@ -11,7 +11,7 @@ from journal.rpc.etcd.api import METHODS
 from journal.rpc.pb import etcd_pb2 as pb
 from tests.support.waiting import DEADLINE_S
 
-BY_REQUEST = {method.request: method for method in METHODS.values()}
+BY_REQUEST = {method.request: method for name, method in METHODS.items() if name != "Election/Observe"}
 OPERATIONS = {
     pb.RangeRequest: "request_range",
     pb.PutRequest: "request_put",
@@ -29,6 +29,7 @@ def txn(compare=(), success=(), failure=()):
 
 class Client:
     def __init__(self, endpoint, credentials=None, options=()):
+        self.endpoint = endpoint
         options = [("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 0), *options]
         options += [("grpc.use_local_subchannel_pool", 1)]
         if credentials is None:
@@ -48,8 +49,19 @@ class Client:
         if method.client_streams:
             with self.stream(request, metadata=metadata) as stream:
                 return next(stream)
-        call = self.channel.unary_unary(method.path, methods.encode, method.decode_reply)
-        return call(request, timeout=DEADLINE_S, metadata=metadata)
+        return self._unary(method)(request, timeout=DEADLINE_S, metadata=metadata)
+
+    def _unary(self, method):
+        return self.channel.unary_unary(method.path, methods.encode, method.decode_reply)
+
+    def begin(self, request):
+        """Return the future of a unary call."""
+        return self._unary(BY_REQUEST[type(request)]).future(request, timeout=DEADLINE_S)
+
+    def observe(self, request):
+        method = METHODS["Election/Observe"]
+        call = self.channel.unary_stream(method.path, methods.encode, method.decode_reply)
+        return call(request, timeout=DEADLINE_S)
 
     def outcome(self, request, metadata=()):
         """Return the response or, if the call fails, (gRPC status name, error message)."""

@@ -20,6 +20,8 @@ from journal.offers import Offer, Put
 from journal.rpc import methods
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb import journal_pb2
+from journal.rpc.pb.etcd_election_pb2 import LeaderRequest
+from journal.rpc.pb.etcd_lock_pb2 import LockRequest, UnlockRequest
 from journal.security.credentials import OWN, TRUSTED, Credentials
 from journal.security.registrar import hosts_in
 from tests.support.journal.etcd import Client, txn
@@ -183,7 +185,14 @@ def test_etcds_api_confines_keys_and_leases(site):
         txn(success=[pb.PutRequest(key=b"one/a"), txn(success=[foreign])]),
         txn(failure=[foreign]),
         pb.CompactionRequest(revision=1),
+        LockRequest(name=b"two", lease=own),
+        LockRequest(name=b"one/lock", lease=other),
+        UnlockRequest(key=b"two/a"),
+        LeaderRequest(name=b"two"),
     ]
+    one(UnlockRequest(key=one(LockRequest(name=b"one/lock", lease=own)).key))
+    with pytest.raises(grpc.RpcError, match="permission denied"):
+        next(one.observe(LeaderRequest(name=b"two")))
     for lease in (other, 12345, -1):
         refused += [pb.LeaseGrantRequest(ID=lease, TTL=60), pb.LeaseRevokeRequest(ID=lease)]
         refused += [pb.LeaseKeepAliveRequest(ID=lease), pb.LeaseTimeToLiveRequest(ID=lease, keys=True)]

@@ -10,6 +10,8 @@ import pytest
 
 from cluster.access.policy import Roles
 from journal.offers import Put
+from journal.rpc.pb import etcd_election_pb2 as election_pb
+from journal.rpc.pb import etcd_lock_pb2 as lock_pb
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.guard import Guard
 from journal.security.access import Access
@@ -39,6 +41,9 @@ WRITES = [
     pb.DeleteRangeRequest(key=b"a", range_end=b"b"),
     pb.LeaseGrantRequest(TTL=600),
     pb.LeaseKeepAliveRequest(ID=1),
+    lock_pb.LockRequest(name=b"l", lease=1),
+    lock_pb.UnlockRequest(key=b"l/1"),
+    election_pb.CampaignRequest(name=b"e", lease=1),
     pb.CompactionRequest(revision=1),
     pb.LeaseRevokeRequest(ID=1),
 ]

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 from bisect import bisect_right
-from contextlib import ExitStack
 from itertools import cycle
 from random import Random
 
@@ -18,10 +17,9 @@ import pytest
 
 from journal import sync
 from journal.rpc.pb import etcd_pb2 as pb
-from synod.local import LocalCluster
 from tests.harness.sets import in_ci
-from tests.support.journal.etcd import Client, txn
-from tests.support.journal.real_etcd import running_etcd
+from tests.journal.rpc.etcd.harness import beside_etcd
+from tests.support.journal.etcd import txn
 
 pytestmark = pytest.mark.system
 
@@ -214,15 +212,11 @@ class Calls:
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("differential")
-    with ExitStack() as stack:
-        etcd = stack.enter_context(Client(stack.enter_context(running_etcd(folder))))
-        cluster = LocalCluster.create(folder / "synod", nodes=3)
-        stack.callback(cluster.kill_all)
-        cluster.start()
-        cluster.wait_ready(60.0)
-        nodes = [stack.enter_context(Client(endpoint)) for endpoint in cluster.endpoints]
-        yield Pair(etcd, nodes, stack.enter_context(sync.connect(cluster.endpoints)))
+    with (
+        beside_etcd(tmp_path_factory.mktemp("differential")) as (etcd, nodes, cluster),
+        sync.connect(cluster.endpoints) as journal,
+    ):
+        yield Pair(etcd, nodes, journal)
 
 
 @pytest.mark.parametrize("seed", in_ci(1, range(int(os.environ.get("ETCD_SEEDS", "2")))))

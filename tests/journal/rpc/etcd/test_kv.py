@@ -458,7 +458,6 @@ def test_error_for_an_unsupported_etcd_method_names_the_command_to_use_instead(n
         "/etcdserverpb.Maintenance/Snapshot": "`synod snapshot save`",
         "/etcdserverpb.Auth/UserAdd": "`synod token`",
         "/etcdserverpb.Auth/Authenticate": "etcdserver: authentication is not enabled",
-        "/v3lockpb.Lock/Lock": "`etcdctl lock`",
         "/etcdserverpb.KV/Put": "is not a etcdserverpb.PutRequest",
     }.items():
         with pytest.raises(grpc.RpcError) as caught:
