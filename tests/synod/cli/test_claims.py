@@ -28,6 +28,7 @@ TOKEN = f"synod-reader-{'a' * 52}-{'a' * 26}"
 
 REFUSES = {
     "down --dir nowhere": "there is no cluster in",
+    "copy-etcd {dead} --timeout 0.2": "etcd: ",
     "kill node-9": "node-9 is not running",
     "put key value --lease 9": "lease 9 does not exist",
     "lease revoke 9": "lease 9 does not exist",
