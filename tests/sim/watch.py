@@ -9,7 +9,7 @@ end, by ``synod.history``.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
@@ -31,10 +31,8 @@ from journal.space import Folded, Space
 from journal.space.range_set import between
 from journal.space.record import VERSION
 from journal.space.spans import DELETION_BYTES
-from journal.space.work import Steps
 from journal.storage.records import ACCEPTED, PROMISED, number_key
 from journal.types import Ballot, NodeId, Revision, Slot
-from synod.history.client import commit_json
 from synod.testing.sim.observer import Observer
 from synod.testing.sim.world import membership_of
 from tests.sim.long_folds import LongFolds
@@ -166,7 +164,7 @@ class Watch(Observer):
                     f"node {number} restarts without slot {slot}, after it told of accepting it at {ballot}",
                 )
                 break
-        self._watch_folds(life)
+        super().started(life)
         if not self._world.options.link_mbit:  # those runs have the default settings
             set_small_budgets(life.node)
             if self._world.options.seed % 7 == 0:
@@ -174,27 +172,6 @@ class Watch(Observer):
         if "long_folds" in scenarios_of(self._world.options):
             LongFolds(self._world, life)
         TurnBudgetChecker(self._world, life)
-
-    def _watch_folds(self, life: Life) -> None:
-        space = life.node.space
-        fold: Callable[..., Folded] = space.fold
-
-        def watched(slot: Slot, entry: bytes, batches: Sequence[Any] | None = None) -> Folded:
-            folded = fold(slot, entry, batches)
-            if life.is_alive:
-                self.folded(life, slot, entry, folded)
-            return folded
-
-        fold_in_steps: Callable[..., Steps[Folded]] = space.fold_in_steps
-
-        def watched_steps(slot: Slot, entry: bytes, batches: Sequence[Any] | None = None) -> Steps[Folded]:
-            folded = yield from fold_in_steps(slot, entry, batches)
-            if life.is_alive:
-                self.folded(life, slot, entry, folded)
-            return folded
-
-        space.fold = watched  # type: ignore[method-assign]
-        space.fold_in_steps = watched_steps  # type: ignore[method-assign]
 
     def admitted_peer(self, sender: Life, to: Life) -> None:
         """Check that a node whose disk was wiped or rolled back is never admitted as a peer."""
@@ -361,7 +338,7 @@ class Watch(Observer):
             if commit.revision != len(self.commits) + 1:
                 world.violate("revisions are dense", f"revision {commit.revision} in slot {slot}")
                 return
-            self._record(commit)
+            world.recorder.folded(commit)
             self.commits.append(commit)
             for change in commit.changes:
                 (self.live_keys.discard if change.value is None else self.live_keys.add)(change.key)
@@ -376,14 +353,6 @@ class Watch(Observer):
                     )
             elif commit.label.startswith(EXPIRED_LABEL):
                 self._expired(life, int(commit.label.split()[1]))
-
-    def _record(self, commit: Commit) -> None:
-        """Add a newly folded commit to the history, as if a tail had seen it at once. The history checker
-        then knows commits that are compacted later, and the exact time from which each must be visible."""
-        recorder = self._world.recorder
-        if not self.commits:
-            recorder.invoke("folds", 0, "tail", after=0)
-        recorder.message("folds", 0, commit.revision, commit.revision, [commit_json(commit)])
 
     def membership_at(self, slot: int) -> Membership:
         return next(rules for first, rules in reversed(self.memberships) if first <= slot)

@@ -17,18 +17,28 @@ import signal
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from types import FrameType
 from typing import Any, TypeVar, cast
 
 import trio
 import trio._core._run as trio_run
+import trio._threads
 import trio.testing
 
 T = TypeVar("T")
 
 CPU_S_MAX = 60
 """CPU time limit of a run. A normal run takes about a second."""
+_IO_MANAGER = vars(trio_run)["TheIOManager"]
+REAL_WAITS = (
+    (trio._threads, "start_thread_soon", "a thread"),
+    (_IO_MANAGER, "wait_readable", "real I/O"),
+    (_IO_MANAGER, "wait_writable", "real I/O"),
+)
+"""The functions through which a trio task waits for the outside world."""
 _ALARM_NUMBERS = itertools.count()
+_FREEZER: ContextVar[Freezer] = ContextVar("synod.testing.sim.freezer")
 
 
 def _clock() -> trio.testing.MockClock:
@@ -157,6 +167,40 @@ class Timeline:
             self._parked.unpark()
         else:
             self._jump_to_deadline()
+
+
+class Freezer(trio.abc.Instrument):
+    """Pauses a tree of tasks, as SIGSTOP does a process: its deadlines pass, but none of its code runs."""
+
+    def __init__(self) -> None:
+        self._runner: Any = trio_run.GLOBAL_RUN_CONTEXT.runner
+        self._held: list[trio.lowlevel.Task] | None = None
+
+    @contextmanager
+    def enclosing(self) -> Iterator[None]:
+        """Make the current task, and all that it starts, subject to ``freeze``."""
+        token = _FREEZER.set(self)
+        try:
+            yield
+        finally:
+            _FREEZER.reset(token)
+
+    def freeze(self) -> None:
+        """Hold back each task when it next wakes up."""
+        if self._held is None:
+            self._held = []
+            trio.lowlevel.add_instrument(self)
+
+    def thaw(self) -> None:
+        if self._held is not None:
+            trio.lowlevel.remove_instrument(self)
+            self._runner.runq.extend(self._held)
+            self._held = None
+
+    def task_scheduled(self, task: trio.lowlevel.Task) -> None:
+        if self._held is not None and task.context.get(_FREEZER) is self:
+            self._runner.runq.remove(task)
+            self._held.append(task)
 
 
 class _InOrder(dict[Any, None]):

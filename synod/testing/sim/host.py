@@ -135,7 +135,7 @@ class Host(Machine):
         except StorageError as error:
             self._failed(life, error)
         except (Exception, BaseExceptionGroup) as error:
-            leaves = [leaf for leaf in _leaves(error) if not isinstance(leaf, trio.Cancelled)]
+            leaves = [leaf for leaf in leaves_of(error) if not isinstance(leaf, trio.Cancelled)]
             if leaves and life.is_alive:
                 self.world.violate(NO_BUG, f"node {self.number}: {_where(leaves[0])}")
             raise
@@ -303,9 +303,9 @@ class SimLog:
         return self
 
 
-def _leaves(error: BaseException) -> list[BaseException]:
+def leaves_of(error: BaseException) -> list[BaseException]:
     if isinstance(error, BaseExceptionGroup):
-        return [leaf for one in error.exceptions for leaf in _leaves(one)]
+        return [leaf for one in error.exceptions for leaf in leaves_of(one)]
     return [error]
 
 

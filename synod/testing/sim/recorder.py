@@ -6,6 +6,8 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+from journal.commits import Commit
+from synod.history.client import commit_json
 from synod.history.format import History, Operation, _add_event
 from synod.history.record import Recorder
 
@@ -17,6 +19,8 @@ class MemoryRecorder(Recorder):
         self._clock_ns = clock_ns
         self._lock = threading.Lock()  # never contended here, but ``Recorder.number`` needs one
         self._next_op = 0
+        self.revision = 0
+        """The last revision that was folded."""
         self._running: dict[tuple[str, int], Operation] = {}
         self.history = History()
         self.events: list[dict[str, Any]] | None = [] if keep_events else None
@@ -25,6 +29,14 @@ class MemoryRecorder(Recorder):
         _add_event(self.history, self._running, event)
         if self.events is not None:
             self.events.append(event)
+
+    def folded(self, commit: Commit) -> None:
+        """Add a newly folded commit to the history, as if a tail had seen it at once. The history checker
+        then knows commits that are compacted later, and the exact time from which each must be visible."""
+        if not self.revision:
+            self.invoke("folds", 0, "tail", after=0)
+        self.revision = commit.revision
+        self.message("folds", 0, commit.revision, commit.revision, [commit_json(commit)])
 
     def finished(self) -> History:
         """Return the history, in order of invocation."""

@@ -36,14 +36,14 @@ class World(Agenda):
         self.watch = Observer()
         self.recorder = MemoryRecorder(self.clock_ns, keep_events=self.records_details)
 
-    async def run(self, main: Callable[[], Awaitable[None]]) -> float:
+    async def run(self, main: Callable[[], Awaitable[None]], limit_s: float = VIRTUAL_S_MAX) -> float:
         """Start the cluster, and run ``main`` to its end or the first violation. Return the virtual time."""
         began = trio.current_time()
         self.network = Network(self, self.hosts, self.watch)
         membership = membership_of(self.options)
         try:
             with self.scope:
-                self.at(VIRTUAL_S_MAX, lambda: self.violate("a run ends", f"not after {VIRTUAL_S_MAX:g} s"))
+                self.at(limit_s, lambda: self.violate("a run ends", f"not after {limit_s:g} virtual s"))
                 async with trio.open_nursery() as self.nursery:
                     self.nursery.start_soon(self.run_agenda)
                     self.nursery.start_soon(self.watch.run)

@@ -1,0 +1,286 @@
+"""The fixture ``synod_sim``: its faults, its reports, and what it refuses."""
+
+import itertools
+import os
+import random
+import re
+import shlex
+import socket
+import subprocess
+import sys
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+import trio
+
+from cluster import offers
+from cluster.records import ContainerDefinition, TaskDefinition
+from journal.client.reads import Reads
+from journal.errors import JournalError
+from synod.testing.sim import determinism, guard, seeds
+from synod.testing.sim.seeds import SimulationFailed, Simulator
+from tests.harness.sets import in_ci, long
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parents[3]
+TUTORIAL = (ROOT / "docs/tutorials/test-your-application.md").read_text()
+COUNTER, COUNTER_FIX, GUESTS, GUESTS_FIX = re.findall(
+    r"```python\n(.*?)```", TUTORIAL.split("## Find rare bugs in the simulator")[1], re.DOTALL
+)[:4]
+simulate = Simulator("pytest")
+
+
+def run_test_in(source, simulator):
+    names = {}
+    exec(source, names)
+    [test] = [value for name, value in names.items() if name.startswith("test_")]
+    test(simulator)
+
+
+def with_client(client):
+    return lambda sim: sim.run(client)
+
+
+# -- the tutorial ------------------------------------------------------------------------------------
+
+
+def test_the_tutorials_blind_retry_fails_and_the_printed_command_repeats_it(tmp_path):
+    def report(command, hash_seed):
+        variables = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)}
+        command = [sys.executable, "-m", *command, "-p", "synod.testing.plugin", "--tb=short"]
+        done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True)
+        assert done.returncode == 1, done.stdout + done.stderr
+        return re.search(r"seed \d+ failed.*?repeat it: PYTHONHASHSEED=\d (.*?)\n", done.stdout, re.DOTALL)
+
+    (tmp_path / "test_counter.py").write_text(COUNTER)
+    first = report(["pytest", "test_counter.py"], "1")
+    assert first[0].splitlines()[0] in TUTORIAL
+    assert f"repeat it: {first[1]}\n" in TUTORIAL
+    assert re.search(r"replies to client-\d are lost|is paused|are delayed", first[0])
+    assert report(shlex.split(first[1]), "2")[0] == first[0].replace("HASHSEED=1", "HASHSEED=2")
+
+
+@pytest.mark.parametrize(
+    ("mistake", "fix", "seed"), [(COUNTER, COUNTER_FIX, 3), (GUESTS, GUESTS_FIX, 30)], ids=["retry", "lock"]
+)
+def test_a_seed_that_finds_a_tutorials_mistake_passes_with_its_fix(mistake, fix, seed):
+    assert seed <= seeds.SEEDS
+    with pytest.raises(SimulationFailed, match=f"seed {seed} failed: AssertionError"):
+        run_test_in(mistake, Simulator("pytest", seed=seed))
+    run_test_in(mistake + fix, Simulator("pytest", seed=seed))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("source", [COUNTER + COUNTER_FIX, GUESTS + GUESTS_FIX], ids=["retry", "lock"])
+def test_the_tutorials_fixes_pass_with_every_seed(source):
+    run_test_in(source, simulate)
+
+
+# -- schedulers, faults and the history --------------------------------------------------------------
+
+
+def everywhere_with(fill_free):
+    """Return a scenario in which two copies of a scheduler must give each matching instance one task."""
+
+    async def scenario(sim):
+        async def everywhere(journal):
+            async with sim.open_scheduler("everywhere", journal) as scheduler:
+                async for _state in scheduler.changes():
+                    await fill_free(scheduler, scheduler.instances("attribute:rack == r1"))
+                    if len(scheduler.tasks()) == 2:
+                        return
+
+        container = ContainerDefinition(name="main", command=("true",), memory=64)
+        definition = TaskDefinition(family="logs", revision=1, container_definitions=(container,))
+        await sim.journal.offer(offers.register_task_definition(definition))
+        for name, rack in ("a", "r1"), ("b", "r1"), ("c", "r2"):
+            await sim.add_instance(name, attributes={"rack": rack})
+        with trio.move_on_after(90):
+            await sim.run(everywhere, everywhere)
+        async with sim.open_scheduler("everywhere", sim.journal) as scheduler:
+            assert sorted(task.instance for task in scheduler.state.tasks("default")) == ["a", "b"]
+
+    return scenario
+
+
+@pytest.mark.parametrize("count", in_ci(1, [2, 50]))
+def test_the_tutorials_scheduler_places_each_task_once(count):
+    async def fill_free(scheduler, instances):
+        for instance in instances:
+            if scheduler.is_free(instance):
+                await scheduler.fill(instance, scheduler.definition("logs"), on=instance)
+
+    simulate(everywhere_with(fill_free), seeds=count)
+
+
+def test_a_scheduler_that_acts_on_an_earlier_state_is_caught():
+    async def fill_free(scheduler, instances):
+        for instance in [*filter(scheduler.is_free, instances)]:
+            await scheduler.fill(instance, scheduler.definition("logs"), on=instance)
+
+    with pytest.raises(SimulationFailed, match=r"\['a', 'b', 'b'\]"):
+        simulate(everywhere_with(fill_free))
+
+
+def test_a_frozen_tree_of_tasks_runs_no_code_while_others_do():
+    ticks = {"frozen": [], "free": []}
+
+    async def tick(name):
+        for _ in range(3):
+            await trio.sleep(1)
+            ticks[name].append(trio.current_time())
+
+    async def main():
+        freezer = determinism.Freezer()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(tick, "free")
+            with freezer.enclosing():
+                nursery.start_soon(tick, "frozen")
+            await trio.sleep(1.5)
+            freezer.freeze()
+            await trio.sleep(10)
+            freezer.thaw()
+
+    determinism.run(1, main)
+    assert ticks == {"frozen": [1, 11.5, 12.5], "free": [1, 2, 3]}
+
+
+def test_clients_are_paused_and_can_be_cancelled_meanwhile():
+    gaps = []
+
+    async def client(journal):
+        async def tick():
+            while True:
+                began = trio.current_time()
+                await trio.sleep(0.5)
+                gaps.append(trio.current_time() - began)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(tick)
+            while True:
+                with suppress(JournalError):
+                    await journal.get(b"a")
+                    await journal.put(b"a", b"")
+                await trio.sleep(0.3)
+
+    async def scenario(sim):
+        with trio.move_on_after(6) as scope:
+            await sim.run(client)
+        assert trio.current_time() < scope.deadline + 0.1
+        await sim.journal.compact(await sim.journal.put(b"a", b"1"))
+
+    simulate(scenario, seeds=4)
+    assert max(gaps) > 1
+
+
+def test_a_wrong_read_is_found_in_the_history(monkeypatch):
+    async def get_many(self, *arguments):
+        reply = await original(self, *arguments)
+        return reply._replace(records=[None] * len(reply.records))
+
+    async def client(journal):
+        await journal.get(b"a", timeout_s=None)
+
+    async def scenario(sim):
+        await sim.journal.put(b"a", b"1")
+        await sim.run(client)
+
+    original = Reads.get_many
+    monkeypatch.setattr(Reads, "get_many", get_many)
+    with pytest.raises(SimulationFailed, match=r"(?s)the history shows a bug in Synod.*client-1"):
+        simulate(scenario, seeds=1)
+
+
+@pytest.mark.parametrize("nodes", [1, long(2), long(5)])
+def test_results_come_in_the_order_of_the_clients_and_random_is_seeded(nodes):
+    async def write(journal):
+        with suppress(JournalError):
+            await journal.put(b"a", random.randbytes(4))
+        return "write"
+
+    async def idle(_journal):
+        return "idle"
+
+    async def scenario(sim):
+        for _ in range(2):
+            assert await sim.run(write, idle) == ["write", "idle"]
+
+    Simulator("pytest", nodes=nodes)(scenario, seeds=3)
+
+
+# -- what cannot be simulated --------------------------------------------------------------------------
+
+
+def test_code_that_is_not_deterministic_is_reported():
+    numbers = itertools.count()
+    with pytest.raises(SimulationFailed, match=r"(?s)not deterministic.*'value': '0'.*'value': '1'"):
+        simulate(lambda sim: sim.journal.put(b"a", b"%d" % next(numbers)))
+
+
+async def sleeps(_journal):
+    with suppress(Exception):
+        time.sleep(1000)  # noqa: ASYNC251
+
+
+async def starts_a_thread(_journal):
+    await trio.to_thread.run_sync(threading.Event().wait)
+
+
+async def reads_a_socket(_journal):
+    left, right = trio.socket.socketpair()
+    with left, right:
+        await left.recv(1)
+
+
+async def blocks(_journal):
+    left, right = socket.socketpair()
+    with left, right:
+        left.recv(1)
+
+
+async def spins(_journal):
+    while True:
+        with suppress(Exception):
+            sum(range(1000))
+
+
+async def never_ends(_journal):
+    await trio.sleep_forever()
+
+
+@pytest.mark.parametrize(
+    ("client", "limit", "message"),
+    [
+        (sleeps, None, "time.sleep cannot be simulated"),
+        (starts_a_thread, None, "a thread cannot be simulated"),
+        (reads_a_socket, None, "real I/O cannot be simulated"),
+        (blocks, (guard, "BLOCKED_SAMPLES_MAX", 5), "blocked on real I/O"),
+        (spins, (guard, "CPU_S_MAX", 0.3), "does a loop never sleep"),
+        (never_ends, (seeds, "VIRTUAL_S_MAX", 5), "not after 5 virtual s"),
+    ],
+)
+def test_code_that_would_hang_gets_an_error(client, limit, message, monkeypatch):
+    if limit:
+        monkeypatch.setattr(*limit)
+    with pytest.raises(SimulationFailed, match=f"seed 1 failed: .*{message}"):
+        simulate(with_client(client))
+
+
+def test_bad_arguments_are_named():
+    with pytest.raises(ValueError, match="seeds: expected a positive number, got 0"):
+        simulate(never_ends, seeds=0)
+    with pytest.raises(ValueError, match="nodes: expected a number"):
+        Simulator("pytest", nodes=0)
+    with pytest.raises(TypeError, match="expected an async function"):
+        simulate(never_ends(None))
+    with pytest.raises(SimulationFailed, match="expected async functions that take a journal"):
+        simulate(with_client(None))
+
+
+async def test_an_async_test_is_told_not_to_be_one():
+    with pytest.raises(RuntimeError, match="a test that is not async"):
+        simulate(never_ends)
