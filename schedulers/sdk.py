@@ -46,6 +46,8 @@ from schedulers.service.bounds import SHORT_RUN_S, backoff_s
 from schedulers.service.view import FAILURES
 
 TASK_ID_BITS = 128
+RETRY_S = 1.0
+"""How soon ``changes`` yields again after an offer failed: in an idle cluster, no change may follow."""
 
 
 class DefinitionMissing(ClusterError):
@@ -86,13 +88,16 @@ class Scheduler:
         return self._feed.state
 
     def changes(self) -> Changes:
-        """Iterate over the state: now, after every change of it, and when a slot's wait is over. For ever."""
+        """Iterate over the state: now, after each change or failed offer, and when a slot's wait is over."""
         return Changes(self)
 
     async def _changed(self) -> None:
         with trio.move_on_after(max(0.0, self._wake_at - self._wall())):
             await self._feed.step()
         self._wake_at = float("inf")  # only now, as the caller may cancel the wait
+
+    def _wake_soon(self) -> None:
+        self._wake_at = min(self._wake_at, self._wall() + RETRY_S)
 
     def definition(self, name: str) -> TaskDefinition:
         """Return ``family:revision``, or the newest of a family. Raises ``DefinitionMissing``."""
@@ -220,7 +225,10 @@ class Scheduler:
         try:
             verdicts = await verdicts_of(self.journal, batch) if batch else []
         except JournalError as error:
+            self._wake_soon()
             return [str(error)] * len(steps)
+        if not all(isinstance(verdict, int) for verdict in verdicts):
+            self._wake_soon()
         revisions = (it.revision if isinstance(it, Rejected) else it for it in verdicts)
         await self._feed.reached(max((it for it in revisions if isinstance(it, int)), default=0))
         return [
@@ -237,7 +245,8 @@ class Scheduler:
         try:
             revision = await stop_task(self.journal, view, now=self._wall(), reason=reason, code=code)
         except (ClusterError, JournalError):
-            return  # it is gone, or the next change tries again
+            self._wake_soon()
+            return
         await self._feed.reached(revision or 0)
 
 

@@ -22,7 +22,7 @@ from journal.client.reads import Reads
 from journal.errors import JournalError
 from synod.testing.sim import determinism, guard, seeds
 from synod.testing.sim.seeds import SimulationFailed, Simulator
-from tests.harness.sets import in_ci, long
+from tests.harness.sets import long
 
 pytestmark = pytest.mark.slow
 
@@ -107,14 +107,16 @@ def everywhere_with(fill_free):
     return scenario
 
 
-@pytest.mark.parametrize("count", in_ci(1, [2, 50]))
-def test_the_tutorials_scheduler_places_each_task_once(count):
+@pytest.mark.parametrize("seed", [6, long(None)])
+def test_the_tutorials_scheduler_places_each_task_once(seed):
+    """With seed 6 an offer of each copy times out, and no later change wakes them."""
+
     async def fill_free(scheduler, instances):
         for instance in instances:
             if scheduler.is_free(instance):
                 await scheduler.fill(instance, scheduler.definition("logs"), on=instance)
 
-    simulate(everywhere_with(fill_free), seeds=count)
+    Simulator("pytest", seed=seed)(everywhere_with(fill_free), seeds=50)
 
 
 def test_a_scheduler_that_acts_on_an_earlier_state_is_caught():
