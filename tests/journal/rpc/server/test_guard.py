@@ -261,6 +261,14 @@ async def test_permissions_of_every_role_match_the_documentation(tmp_path):
 
 
 @guest
+async def test_a_node_without_a_policy_refuses_applications(tmp_path):
+    async with guarded(tmp_path) as guarded_node:
+        Guard(guarded_node.here.server.edge, None, Audit(None))
+        code, why = await guarded_node.client(Role.APP).call(methods.GET, pb.GetRequest(keys=[b"bank/a"]))
+        assert (code, "no rules" in why) == (DENIED, True)
+
+
+@guest
 async def test_permission_tests_fail_if_any_method_skips_authorization(tmp_path):
     async with guarded(tmp_path) as guarded_node:
         edge, agent = guarded_node.here.server.edge, guarded_node.client("agent")
