@@ -213,6 +213,29 @@ def test_etcds_api_confines_keys_and_leases(site):
     assert one.items(b"one/", b"one0") == {b"one/b": b""}
 
 
+def test_locks_and_elections_obey_the_prefixes(site):
+    def post(path, **fields):
+        reply = http.post(f"/v3/{path}", json=fields)
+        return reply.json() if reply.is_success else reply.status_code
+
+    http, operator = site.http(site.issue("locker", "--prefix=mine/")), site.http(site.operator)
+    own, foreign = (base64.b64encode(name).decode() for name in (b"mine/x", b"theirs/x"))
+    assert "header" in post("lock/unlock", key=post("lock/lock", name=own)["key"])
+    lease = post("lease/grant", TTL=600)["ID"]
+    leader = post("election/campaign", name=own, lease=lease)["leader"]
+    assert "header" in post("election/proclaim", leader=leader, value="eA==")
+    with http.stream("POST", "/v3/election/observe", json={"name": own}) as reply:
+        assert "eA==" in next(reply.iter_lines())
+    assert "header" in post("election/resign", leader=leader)
+
+    leader = operator.post("/v3/election/campaign", json={"name": foreign}).json()["leader"]
+    refused = [post(path, name=foreign, lease=lease) for path in ("lock/lock", "election/campaign")]
+    refused += [post(f"election/{verb}", name=foreign) for verb in ("leader", "observe")]
+    refused += [post(f"election/{verb}", leader=leader) for verb in ("proclaim", "resign")]
+    refused += [post("lock/unlock", key=leader["key"]), post("lock/lock", name=own, lease=leader["lease"])]
+    assert refused == [403] * 8
+
+
 def test_two_patroni_clusters_do_not_see_each_other(site):
     """These are the calls of Patroni's ``Etcd3`` class, which speaks JSON."""
 
