@@ -60,7 +60,9 @@ def lines() -> list[Line]:
     for role, keys, may in rows:
         words = may.split(", ")
         only = words.pop() if words[-1].split()[0] in ("of", "as") else ""
-        permissions.append(Line(Role(role), keys.strip("`"), frozenset(words), only))
+        permissions += [
+            Line(Role(role), each.strip("`"), frozenset(words), only) for each in keys.split(", ")
+        ]
     everything = frozenset(("put", "change", "delete"))
     permissions += [Line(role, "**", everything, "") for role in (Role.NODE, Role.OPERATOR)]
     readers = (Role.NODE, Role.OPERATOR, Role.API, Role.SCHEDULER, Role.BALANCER, Role.READER)
