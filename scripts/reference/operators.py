@@ -28,6 +28,18 @@ INTRODUCTION = """# Options, metrics, limits and keys
 [Troubleshooting](../guides/troubleshooting.md).
 """
 
+GROUPS = {
+    "connection": (
+        "--endpoints",
+        "--dir",
+        "--cluster",
+        "--identity",
+        "--tls",
+        "--transport",
+        "--timeout",
+        "--json",
+    ),
+}
 SHARED_MIN = 4
 """An option that so many commands have, in the same words, is described once."""
 
@@ -106,6 +118,8 @@ def _options() -> Iterator[str]:
     )
     yield "`synod COMMAND --help` has examples. Many commands share these:\n"
     yield from _table(("option", "default", "what"), shared)
+    for group, members in GROUPS.items():
+        yield f"The *{group}* options are {', '.join(f'`{option}`' for option in members)}.\n"
     for name, command in commands:
         yield f"### `synod {name}`\n"
         yield f"{_line(command.get_short_help_str(300))}\n"
@@ -114,7 +128,17 @@ def _options() -> Iterator[str]:
             yield from _table(("option", "default", "what"), own)
         also = [row[0].partition(" ")[0].strip("`") for row in rows[name] if row in shared]
         if also:
-            yield f"{'Also' if own else 'Options:'} {', '.join(f'`{option}`' for option in also)}.\n"
+            yield f"{'Also' if own else 'Options:'} {', '.join(_grouped(also))}.\n"
+
+
+def _grouped(options: list[str]) -> list[str]:
+    """Return the names of the ``GROUPS`` that ``options`` include whole, and then the other options."""
+    groups = []
+    for group, members in GROUPS.items():
+        if set(members) <= set(options):
+            groups.append(f"the {group} options")
+            options = [option for option in options if option not in members]
+    return [*groups, *(f"`{option}`" for option in options)]
 
 
 def _commands(name: str, command: click.Command | None = None) -> Iterator[tuple[str, click.Command]]:
