@@ -122,9 +122,16 @@ def copy(source: EtcdClient, destination: EtcdClient, prefix: bytes, tell: Calla
     ``tell`` gets the progress. Raises ``CopyFailed`` or ``EtcdFailed``."""
     start, end = bounds(prefix)
     revision, wanted = header_of(source, prefix).revision, _Contents()
-    present = destination.records(start, end, header_of(destination, prefix).revision)
+    was_leased: set[bytes] = set()
+
+    def present() -> Iterator[pb.KeyValue]:
+        for record in destination.records(start, end, header_of(destination, prefix).revision):
+            if record.lease:
+                was_leased.add(record.key)
+            yield record
+
     written = deleted = 0
-    for batch in _batches(differences(wanted.adding(source.records(start, end, revision)), present)):
+    for batch in _batches(differences(wanted.adding(source.records(start, end, revision)), present())):
         _write(destination, batch)
         puts = sum(operation.HasField("request_put") for operation in batch)
         written, deleted = written + puts, deleted + len(batch) - puts
@@ -133,6 +140,7 @@ def copy(source: EtcdClient, destination: EtcdClient, prefix: bytes, tell: Calla
     leases = {record.lease for record in wanted.leased}.union(() if prefix else source.leases())
     ttls = {lease: ttl_s for lease in sorted(leases) if (ttl_s := source.granted_s(lease)) > 0}
     wanted.leased = [record for record in wanted.leased if record.lease in ttls]  # the others have just ended
+    deleted -= sum(record.key in was_leased for record in wanted.leased)  # those come back
     with _granted(destination, ttls):
         by_age = sorted(wanted.leased, key=attrgetter("create_revision"))
         for _revision, created_together in groupby(by_age, attrgetter("create_revision")):
@@ -200,6 +208,8 @@ def _granted(destination: EtcdClient, ttls: dict[int, int]) -> Iterator[None]:
     renewer.start()
     try:
         for lease, ttl_s in ttls.items():
+            if destination.granted_s(lease) not in (0, ttl_s):
+                raise CopyFailed(f"{destination.name} has another lease with the id {lease:x}")
             if (granted_s := destination.grant(lease, ttl_s)) < ttl_s:
                 raise CopyFailed(f"lease {lease:x} lasts {granted_s} s at {destination.name}, not {ttl_s} s")
             due[lease] = time.monotonic() + ttl_s / RENEWALS_PER_TTL

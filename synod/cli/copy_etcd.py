@@ -19,7 +19,8 @@ from synod.cli.options import FILE, examples, key_bytes, option, parse_address
 from synod.cli.output import emit, progress, warn
 
 MARKS = b"synod/etcd/copied/"
-"""For each destination and prefix: its ``etcd_copy.State`` after the last copy, or nothing during one."""
+"""For each cluster of etcd, side and prefix: its ``etcd_copy.State`` at the last copy. The destination's is
+empty during a copy, and after one that was interrupted."""
 PASSWORD_VARIABLE = "ETCDCTL_PASSWORD"
 PREFIX_BYTES_MAX = 1_024
 
@@ -29,14 +30,14 @@ PREFIX_BYTES_MAX = 1_024
     epilog=examples(
         "synod copy-etcd 10.0.0.5:2379                      all keys and leases",
         "synod copy-etcd https://10.0.0.5:2379 --cacert ca.crt --cert me.crt --key me.key",
-        "synod copy-etcd 10.0.0.5:2379 --back --replace     from Synod to etcd",
+        "synod copy-etcd 10.0.0.5:2379 --back               from Synod to etcd",
     ),
 )
 @target_options
 @click.argument("urls")
 @option("--prefix", default="", help="Copy only the keys with this prefix, and their leases.")
 @option("--back", is_flag=True, help="Copy from Synod to etcd.")
-@option("--replace", is_flag=True, help="Also overwrite or delete keys that no earlier copy wrote.")
+@option("--replace", is_flag=True, help="Copy even if that overwrites or deletes what clients have written.")
 @option("--cacert", type=FILE, help="The CA of etcd's certificate.  [default: the system's]")
 @option("--cert", type=FILE, help="A client certificate for etcd.")
 @option("--key", type=FILE, help="The key of that certificate.")
@@ -82,8 +83,8 @@ def copy_etcd(
     emit(
         target.as_json,
         facts,
-        f"verified {copied.keys:,} keys and {copied.leases:,} leases of {source.name}'s revision"
-        f" {copied.revision}: {copied.written:,} keys written, {copied.deleted:,} deleted",
+        f"verified {source.name}'s revision {copied.revision} (keys: {copied.keys:,};"
+        f" leases: {copied.leases:,}; written: {copied.written:,}; deleted: {copied.deleted:,})",
     )
     if not copied.is_current:
         warn(f"{source.name} has changed since. Before you switch, stop its clients and run this again.")
@@ -93,24 +94,29 @@ def _copy(
     target: Target, source: EtcdClient, destination: EtcdClient, prefix: bytes, *, replace: bool
 ) -> etcd_copy.Copied:
     """Copy, unless that would destroy what the destination's own clients have written."""
-    cluster = etcd_copy.header_of(destination, prefix).cluster_id
-    source_cluster = etcd_copy.header_of(source, prefix).cluster_id
-    if cluster == source_cluster:
+    clusters = {side.name: etcd_copy.header_of(side, prefix).cluster_id for side in (destination, source)}
+    if len(set(clusters.values())) == 1:
         raise misuse("URLS are addresses of this Synod cluster, not of etcd")
-    journal, mark = once(target), b"%b%016x/%016x/%b" % (MARKS, source_cluster, cluster, prefix)
+    journal = once(target)
+    source_mark, mark = (
+        b"%b%016x/%b/%b" % (MARKS, clusters["etcd"], side.name.encode(), prefix)
+        for side in (source, destination)
+    )
 
-    def note(mutation: Put | Delete) -> None:
-        if not isinstance(verdict := journal.offer(Offer((mutation,), label="copy-etcd")), int):
+    def note(*mutations: Put | Delete) -> None:
+        if not isinstance(verdict := journal.offer(Offer(mutations, label="copy-etcd")), int):
             raise verdict if isinstance(verdict, JournalError) else rejected(f"{mark!r}: {verdict}")
 
-    (record,) = journal.get_many([mark]).records
+    source_record, record = journal.get_many([source_mark, mark]).records
+    if not replace and source_record is not None and not source_record.value:
+        raise rejected(f"the last copy to {source.name} did not finish", "Repeat that, or give --replace.")
     if not replace and (record is None or record.value):
         earlier = etcd_copy.State(*map(int, record.value.split())) if record else etcd_copy.State(0, 0)
         if not etcd_copy.is_unchanged(destination, prefix, earlier):
-            what = "has been written to since the last copy" if record else "already has keys"
+            what = "has been written to since the last copy" if record else "has keys, but no earlier copy"
             raise rejected(
-                f"{destination.name} {what}, which this would overwrite or delete",
-                "Narrow the copy with --prefix, or give --replace.",
+                f"{destination.name} {what} with this --prefix",
+                "Check --prefix. With --replace, the copy overwrites or deletes every key that differs.",
             )
     note(Put(mark, b""))
     with progress(f"copying from {source.name} to {destination.name}", quiet=target.as_json) as tell:
@@ -119,7 +125,11 @@ def _copy(
         except etcd_copy.CopyDiffers:
             note(Delete(mark))
             raise
-    note(Put(mark, b"%d %d" % copied.destination))
+        except KeyboardInterrupt:
+            warn("The copy is incomplete. Run the command again to finish it.")
+            raise
+    source_state = copied.revision, copied.destination.unleased_keys
+    note(Put(mark, b"%d %d" % copied.destination), Put(source_mark, b"%d %d" % source_state))
     return copied
 
 

@@ -82,7 +82,7 @@ def test_keys_leases_and_the_order_of_a_lock_are_copied_and_then_only_difference
     etcd.put(b"k000", b"changed")
     etcd.put(b"k001", b"", lease=5)
     done = copy()
-    assert (done.code, done.out.partition(": ")[2]) == (0, "5 keys written, 14 deleted\n")
+    assert done.code == 0 and done.out.endswith("written: 5; deleted: 11)\n")
     assert contents(node) == contents(etcd) and line(node) == [b"lock/3", b"lock/7", b"lock/9"]
 
 
@@ -95,18 +95,33 @@ def test_writes_after_the_switch_are_kept_unless_replaced_and_can_be_copied_back
     switched = contents(node)
     done = copy()
     assert done.code == 2 and "--replace" in done.err and contents(node) == switched
-    assert copy("--back").code == 2
-    assert copy("--back", "--replace").code == 0 and contents(etcd) == switched
+    assert copy("--back").code == 0 and contents(etcd) == switched
+
+
+def test_way_back_deletes_no_key_that_was_never_copied(sides):
+    copy, etcd, _node = sides
+    etcd.put(b"app/a")
+    assert copy("--prefix", "app/", "--replace").code == 0
+    etcd.put(b"precious")
+    assert copy("--back").code == copy("--back", "--prefix", "p").code == 2
+    assert copy("--back", "--prefix", "app/").code == 0 and set(etcd.items()) == {b"app/a", b"precious"}
+
+
+def test_lease_is_not_merged_with_another_of_its_id(sides):
+    copy, etcd, node = sides
+    etcd(pb.LeaseGrantRequest(ID=1, TTL=60))
+    node(pb.LeaseGrantRequest(ID=1, TTL=600))
+    assert "Synod has another lease with the id 1" in copy().err
 
 
 def test_prefix_leaves_other_keys_and_leases_alone(sides):
     copy, etcd, node = sides
     etcd(pb.LeaseGrantRequest(ID=1, TTL=600))
     etcd.put(b"theirs", lease=1)
-    etcd.put(b"app/a")
+    etcd.put(b"one/a")
     node.put(b"ours")
-    assert copy().code == 2 and copy("--prefix", "app/").code == 0
-    assert set(node.items()) == {b"app/a", b"ours"} and not node(pb.LeaseLeasesRequest()).leases
+    assert copy().code == 2 and copy("--prefix", "one/").code == 0
+    assert set(node.items()) == {b"one/a", b"ours"} and not node(pb.LeaseLeasesRequest()).leases
 
 
 @pytest.mark.parametrize("side", ["source", "destination"])
@@ -134,6 +149,7 @@ def test_refused_key_is_named_and_the_copy_goes_on_without_it(sides):
     etcd.put(long_key := b"long" * 2_000)
     done = copy()
     assert done.code == 1 and "Synod refuses the key b'longlong" in done.err
+    assert "did not finish" in copy("--back").err
     etcd(pb.DeleteRangeRequest(key=long_key))
     assert copy().code == 0 and contents(node) == contents(etcd)
 
