@@ -9,7 +9,14 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
+from contextlib import (
+    AbstractContextManager,
+    ExitStack,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    suppress,
+)
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -77,6 +84,7 @@ class Cluster:
         """The node that "leader" meant for each kind of fault, until that is undone."""
         self._faults: dict[tuple[str, int], ExitStack] = {}
         self._seeds: list[int] = []
+        self._unused_chaos = 0
         self.fault_count = 0
         """How many faults ``chaos`` has begun."""
         self._tail: TailRecorder | None = None
@@ -211,6 +219,10 @@ class Cluster:
         """Cut these nodes off from the others. They reach each other, and clients reach both sides."""
         side = self._targets("cut", nodes)
         others = [node for node in self._local.nodes if node not in side]
+        if not others:
+            raise ValueError(
+                f"expected the nodes of one side, got all: {side}. Use isolate to split them all"
+            )
         for node in side:
             self._begin("cut", node, f"node {node} cut off from nodes {others}")
         self._cut({**self._cuts, **between(side, others)})
@@ -222,10 +234,15 @@ class Cluster:
         for node in healed:
             self._end("cut", node)
 
-    @contextmanager
-    def chaos(self, seed: int | None = None) -> Iterator[int]:
+    def chaos(self, seed: int | None = None) -> AbstractContextManager[int]:
         """Inject one fault after another during the block, and yield the seed. Afterwards the cluster is
         whole, whatever the test itself did to it."""
+        self._unused_chaos += 1
+        return self._chaos(seed)
+
+    @contextmanager
+    def _chaos(self, seed: int | None) -> Iterator[int]:
+        self._unused_chaos -= 1
         seed = random.SystemRandom().randrange(10**6) if seed is None else seed
         self._seeds.append(seed)
         self._harness.say(f"chaos with seed {seed}")
@@ -302,7 +319,10 @@ class Cluster:
             self._harness.failed(group)
         while self._background:
             self._background.pop()()
-        return judge(self._files(), self._harness.problems, has_workloads=bool(self._harness.clients))
+        unused = ["chaos() injected nothing: use it in a `with` statement"] if self._unused_chaos else []
+        return judge(
+            self._files(), [*unused, *self._harness.problems], has_workloads=bool(self._harness.clients)
+        )
 
     def report(self, result: RunResult, again: str, failure: str = "") -> Path:
         """Write the HTML report and return its path. ``again`` is the command that repeats the test."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 import trio
@@ -56,6 +57,8 @@ def test_each_fault_takes_effect_and_is_undone(synod_cluster):
             cluster.kill(killed)
         with pytest.raises(ValueError, match=r"one of the nodes \[1, 2, 3\], got 4"):
             cluster.pause(4)
+        with pytest.raises(ValueError, match="one side"):
+            cluster.partition(1, 2, 3)
         cluster.restart("leader")
         assert all(cluster._local.pid(node) for node in (1, 2, 3))
         cluster.isolate(1)  # the check undoes what is left
@@ -158,3 +161,11 @@ def lagging_tail(monkeypatch):
 def test_a_compaction_waits_until_the_commits_that_it_removes_are_recorded(lagging_tail, synod_cluster):
     with synod_cluster.connect() as journal:
         journal.compact(journal.offer_many([Offer((Put(b"a", b"1"),))] * 5)[-1])
+
+
+@pytest.mark.synod(nodes=1)
+def test_chaos_without_a_with_statement_fails_the_check(synod_cluster):
+    synod_cluster.chaos(seed=1)
+    result = synod_cluster.check()
+    assert result.problems == ["chaos() injected nothing: use it in a `with` statement"]
+    synod_cluster.check = lambda: replace(result, problems=[])  # or the plugin would fail this test
