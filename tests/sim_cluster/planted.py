@@ -65,7 +65,7 @@ def an_agent_is_always_connected(patch):
     patch.setattr("cluster.state.InstanceView.connected", True)
 
 
-@bug("below-minimum", "--first 11 --work bad_release --faults hung_engine")
+@bug("below-minimum", "--first 29 --work bad_release --faults hung_engine")
 def time_alone_makes_a_task_healthy(patch):
     patch.setattr("schedulers.service.making.has_health_check", lambda _definition: True)
 

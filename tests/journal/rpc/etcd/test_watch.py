@@ -338,6 +338,9 @@ def test_watches_from_an_old_revision_skip_commits_of_other_keys_and_miss_no_eve
     monkeypatch.setattr(watch, "RUN_BYTES", 1)
     monkeypatch.setattr(tails, "NEAR_BYTES_MAX", -1)
     monkeypatch.setattr(tails, "SEARCH_COST_MIN", search_cost_min)
+    monkeypatch.setattr(
+        "journal.node.fold.log_index.DENSE_DIVISOR", 0
+    )  # the first watch may be alone at first
     rng, keys, live = random.Random(1), [b"a", b"a\0", b"b", b"c"], set()
     expected, received = {key: [] for key in keys}, {key: [] for key in keys}
     for key in rng.choices(keys, k=40):
