@@ -1,18 +1,18 @@
 """Offers that only members of version 1.1 and later accept. PURE.
 
-They grant a lease of over a day or with a 64-bit id, or raise the limit on a lease's keys (``MORE_KEYS``).
+They grant a lease of over a day, name one with a 64-bit id, or raise the limit on its keys (``MORE_KEYS``).
 The validation of earlier versions refuses them (``entry_check``), so no node folds one differently. But such
 a member would stop following, so the leader admits them only if it knows that there is none.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 
 from journal.errors import OfferInvalid
 from journal.limits import FOLD_LEASE_KEYS_MAX
-from journal.offers import INT64_MAX, LEASE_GRANT, MORE_KEYS, RawBatch
+from journal.offers import INT64_MAX, LEASE_GRANT, LEASE_REVOKE, MORE_KEYS, PUT, RawBatch
 from journal.space.leases import Lease
 
 _DAY_MS: Final = 24 * 3600 * 1000
@@ -24,13 +24,17 @@ WHY: Final = (
 
 
 def is_newer(batch: RawBatch) -> bool:
-    return (
-        batch.work > len(batch.offers)
-        and any(  # otherwise they are all plain puts
-            mutation[0] == LEASE_GRANT and (mutation[2] == MORE_KEYS or _is_newer_grant(*mutation[1:]))
-            for offer in batch.offers
-            for mutation in offer[6]
-        )
+    if batch.work <= len(batch.offers):  # they are all plain puts
+        return False
+    return any(_is_newer(mutation) for offer in batch.offers for mutation in offer[6])
+
+
+def _is_newer(mutation: Sequence[Any]) -> bool:
+    kind = mutation[0]
+    if kind == LEASE_GRANT:
+        return mutation[2] == MORE_KEYS or _is_newer_grant(*mutation[1:])
+    return bool(
+        (kind == PUT and mutation[3] > INT64_MAX) or (kind == LEASE_REVOKE and mutation[1] > INT64_MAX)
     )
 
 

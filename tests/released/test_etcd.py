@@ -6,6 +6,8 @@ import pytest
 
 from journal import sync
 from journal.client import at_least
+from journal.errors import OfferInvalid
+from journal.offers import LeaseRevoke, Offer, Put
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.types import NodeId
@@ -38,6 +40,9 @@ def test_an_old_node_folds_the_largest_put_and_receives_it_in_a_snapshot(release
             journal.transfer_leadership(NodeId(1))
             for newer in (pb.LeaseGrantRequest(TTL=86_401), pb.LeaseGrantRequest(ID=-1, TTL=600)):
                 assert "version 1.1 on every member" in etcd.outcome(newer)[1]
+            for mutation in (Put(b"a", b"", 2**63), LeaseRevoke(2**63)):
+                with pytest.raises(OfferInvalid, match=r"version 1\.1 on every member"):
+                    journal.offer(Offer((mutation,)))
             cluster.kill_node(3)
             behind = max(view.said.applied for view in cluster.status() if view.said)
             lease = etcd(pb.LeaseGrantRequest(TTL=600)).ID
