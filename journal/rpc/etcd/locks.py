@@ -129,7 +129,7 @@ class Contender:
             own, holder = _own_and_holder(response)
             return (response.header if own == holder else await self._wait(name, own, kind)), own
         except BaseException:
-            leaving = self._edge.loop.create_task(self._leave(joining))
+            leaving = self._edge.loop.create_task(self._leave(name, joining))
             _LEAVING.add(leaving)
             leaving.add_done_callback(_LEAVING.discard)
             raise
@@ -148,17 +148,25 @@ class Contender:
                 await anext(deletions, None)
         raise CallFailed(Status.UNKNOWN, f"{kind}: session is expired")
 
-    async def _leave(self, joining: Awaitable[pb.TxnResponse]) -> None:
-        """Delete the key that ``joining`` put, unless it held the lock before or has been put again since."""
+    async def _leave(self, name: bytes, joining: Awaitable[pb.TxnResponse]) -> None:
+        """Delete the key that ``joining`` put, unless it has been put again since. If it existed before,
+        another call may be granted the lock through it, so it is deleted only while an older key exists."""
         with suppress(CallFailed, TimeoutError):
             own, holder = _own_and_holder(await joining)
-            if own.version == 1 or own != holder:
-                unchanged = pb.Compare(key=own.key, target="MOD", mod_revision=own.mod_revision)
-                self._needs_leader = False
-                async with asyncio.timeout(LEAVE_S):
-                    await self._call_patiently(
-                        "KV/Txn", pb.TxnRequest(compare=[unchanged], success=[_delete(own.key)])
-                    )
+            self._needs_leader = False
+            unchanged = pb.Compare(key=own.key, target="MOD", mod_revision=own.mod_revision)
+            leave = pb.TxnRequest(compare=[unchanged], success=[_delete(own.key)])
+            oldest = pb.RequestOp(request_range=_first(name, pb.RangeRequest.ASCEND, keys_only=True))
+            async with asyncio.timeout(LEAVE_S):
+                if own.version == 1:
+                    await self._call_patiently("KV/Txn", leave)
+                while own.version > 1 and holder.create_revision < own.create_revision:
+                    guarded = _if_created(holder.key, holder.create_revision, pb.RequestOp(request_txn=leave))
+                    guarded.failure.append(oldest)
+                    response = await self._call_patiently("KV/Txn", guarded)
+                    if response.succeeded or not response.responses[0].response_range.kvs:
+                        return
+                    holder = response.responses[0].response_range.kvs[0]
 
     # -- the other services -----------------------------------------------------------------------
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
 import subprocess
+import threading
 from base64 import b64encode
 from itertools import count
 
@@ -193,8 +195,8 @@ def test_a_waiter_fails_as_soon_as_its_lease_ends(node, kind, word):
 
 @on_a_node
 def test_cancelling_a_call_does_not_delete_the_key_of_its_repetition(node, monkeypatch):
-    async def leave(self, joining):
-        await original(self, joining)
+    async def leave(self, name, joining):
+        await original(self, name, joining)
         left.append(True)
 
     etcd, original, left = node.etcd, locks.Contender._leave, []
@@ -206,6 +208,30 @@ def test_cancelling_a_call_does_not_delete_the_key_of_its_repetition(node, monke
     until(lambda: left)
     etcd(UnlockRequest(key=held.key))
     assert [again.result().key] == queue(etcd, b"l")
+
+
+@pytest.mark.parametrize("waiters_ahead", [0, 1])
+@on_a_node
+def test_a_late_call_leaves_only_if_its_key_has_not_become_the_holder(node, monkeypatch, waiters_ahead):
+    async def leave(self, name, joining):
+        await asyncio.to_thread(is_unlocked.wait, DEADLINE_S)
+        await original(self, name, joining)
+        left.append(True)
+
+    etcd, original, left, is_unlocked = node.etcd, locks.Contender._leave, [], threading.Event()
+    monkeypatch.setattr(locks.Contender, "_leave", leave)
+    held = etcd(LockRequest(name=b"l"))
+    ahead = [queued(etcd, LockRequest(name=b"l", lease=grant(etcd))) for _ in range(waiters_ahead)]
+    request = LockRequest(name=b"l", lease=grant(etcd))
+    waiting, late = queued(etcd, request), etcd.begin(request)
+    until(lambda: etcd(pb.RangeRequest(key=b"l/%x" % request.lease)).kvs[0].version == 2)
+    late.cancel()
+    until(lambda: locks._LEAVING)
+    etcd(UnlockRequest(key=held.key))
+    holder = [*ahead, waiting][0].result().key
+    is_unlocked.set()
+    until(lambda: left)
+    assert queue(etcd, b"l") == [holder]
 
 
 @on_a_node
