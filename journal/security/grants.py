@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from journal.model import etcd
-from journal.offers import WITHDRAWN_KEY, Rejected, Verdict, prefix_range
+from journal.offers import WITHDRAWN_KEY, Reason, Rejected, Verdict, prefix_range
 
 PREFIXES_MAX: Final = 16
 PREFIX_BYTES_MAX: Final = 128
@@ -44,11 +44,13 @@ class Grant(NamedTuple):
         )
 
     def redacted(self, verdict: Verdict) -> Verdict:
-        """Return a verdict without what may be another identity's: the winner's label, and a foreign key."""
+        """Return a verdict without what may be another's: the winner's label, and a foreign key's data."""
         if not isinstance(verdict, Rejected):
             return verdict
-        is_known = self.has(verdict.key) or verdict.key == WITHDRAWN_KEY
-        return replace(verdict, label="", key=verdict.key if is_known else b"")
+        if not verdict.key or self.has(verdict.key) or verdict.key == WITHDRAWN_KEY:
+            return replace(verdict, label="")
+        field = verdict.field if verdict.reason is Reason.LIMIT else ""
+        return replace(verdict, label="", key=b"", field=field, value=None, actual=None)
 
 
 @lru_cache(maxsize=1_024)

@@ -29,7 +29,7 @@ from synod.cli.options import (
 from synod.cli.output import emit_json, next_table, progress, table, warn
 from synod.cli.status_warnings import (
     agent_warnings,
-    is_agent,
+    is_confined,
     journal_alarms,
     process_warnings,
     retention_warnings,
@@ -97,13 +97,13 @@ def status(
         cluster_id, access = cluster.cluster_id, cluster.access
         api, programs = view_api(cluster, timeout_s), view_programs(cluster, timeout_s)
     warnings = process_warnings([view.said for view in views if view.said], timeout_s, access)
-    if not is_agent(access):
+    if not is_confined(access):
         warnings += agent_warnings(views, timeout_s, access)
     show_views(views, cluster_id, as_json, api, programs, warnings)
     if endpoints is not None and not all(view.said for view in views) and (unasked := _unasked(views)):
         warn(f"the endpoints may be outdated: they lack the members at {', '.join(unasked)}")
     target = partial(find_target, endpoints, folder, None, timeout_s, as_json, identity, tls)
-    for alarm in () if is_agent(access) else journal_alarms(views, target):
+    for alarm in () if is_confined(access) else journal_alarms(views, target):
         click.echo(f"alarm: {alarm}", err=True)
     if missing:
         raise unavailable(f"not ready after {wait_s:g} s: {missing}", "")

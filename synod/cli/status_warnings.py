@@ -52,9 +52,9 @@ def agent_warnings(views: Sequence[NodeView], timeout_s: float, access: Access |
         return [Alarm("agents_unknown", f"could not check whether agents are connected: {error}")]
 
 
-def is_agent(access: Access | None) -> bool:
-    """Whether the command runs with a worker's identity, which may not read what most warnings need."""
-    return access is not None and access.credentials.identity.role == "agent"
+def is_confined(access: Access | None) -> bool:
+    """Whether the command runs as a worker or an application, which may not read what warnings need."""
+    return access is not None and access.credentials.identity.role in ("agent", "app")
 
 
 def journal_alarms(views: Sequence[NodeView], target: Callable[[], Target]) -> list[str]:

@@ -122,3 +122,5 @@ def test_a_receipt_loses_its_label_and_a_foreign_key():
     for key, shown in ((b"shop/a", b"shop/a"), (WITHDRAWN_KEY, WITHDRAWN_KEY), (b"bank/a", b"")):
         receipt = Rejected(Reason.READ, "reads[0]", key, 7, "private")
         assert app().grant.redacted(receipt) == Rejected(Reason.READ, "reads[0]", shown, 7)
+    receipt = Rejected(Reason.EXPECT, "expect[0]", b"bank/a", 7, value=b"4242", actual=4242, field="balance")
+    assert app().grant.redacted(receipt) == Rejected(Reason.EXPECT, "expect[0]", b"", 7)
