@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 
 from synod.cli.failures import CommandFailed, misuse, validating
-from synod.cli.options import examples
+from synod.cli.options import examples, option
 
 NOT_CHECKED = (
     "not checked: what the command read, and whether each write that was acknowledged to it is in the"
@@ -26,8 +26,8 @@ NOT_CHECKED = (
     context_settings={"allow_interspersed_args": False},
     epilog=examples("synod chaos -- go test ./...", "synod chaos --nodes 5 --seed 17 -- ./soak.sh"),
 )
-@click.option("--nodes", type=int, default=3, show_default=True, help="Number of nodes.")
-@click.option("--seed", type=int, help="Determines the faults.  [default: random]")
+@option("--nodes", type=int, default=3, show_default=True, help="Number of nodes.")
+@option("--seed", type=int, help="Determines the faults.  [default: random]")
 @click.argument("command", nargs=-1, required=True)
 def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
     """Run a command against a cluster whose nodes keep failing.

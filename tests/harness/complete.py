@@ -3,8 +3,8 @@
 TIMES are the files that the runs wrote. Beside each, a ``.sets`` file has the set of every test.
 """
 
+import ast
 import json
-import re
 import sys
 from pathlib import Path
 
@@ -17,8 +17,9 @@ def defined(root):
     for file in sorted(root.glob("tests/**/*.py")):
         path = file.relative_to(root).as_posix()
         if not path.startswith(OUTSIDE_CI) and "node_modules" not in file.parts:
-            for name in re.findall(r"^(?:async )?def (test_\w+)", file.read_text(), re.MULTILINE):
-                yield f"{path}::{name}"
+            for node in ast.parse(file.read_text()).body:
+                if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith("test_"):
+                    yield f"{path}::{node.name}"
 
 
 def not_run(root, collected, ran):

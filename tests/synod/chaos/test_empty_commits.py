@@ -5,7 +5,7 @@ from __future__ import annotations
 from journal.commits import Change, Commit, interest
 from journal.node.fold.tails import TailChunk
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server.tails import _encode, _Form
+from journal.rpc.server.tails import _Content, _encode, _Form
 from journal.types import Revision, Slot
 
 
@@ -20,7 +20,7 @@ def _chunk() -> TailChunk:
 
 
 def _sent(prefixes: tuple[bytes, ...]) -> tuple[int, list[int]]:
-    ((last, body),) = _encode(_chunk(), interest(prefixes), _Form.TYPED, bytes_max=1000)
+    ((last, body),) = _encode(_chunk(), _Content(interest(prefixes), _Form.TYPED, False), bytes_max=1000)
     return last, [commit.revision for commit in pb.TailMessage.FromString(body).commits]
 
 
