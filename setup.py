@@ -17,7 +17,7 @@ except ImportError:
     modules = []
 else:
     modules = cythonize(
-        ["journal/space/plain.py", "journal/rpc/etcd/encoding.py"],
+        sorted(str(types.with_suffix(".py")) for types in Path("journal").rglob("*.pxd")),
         build_dir="build",
         quiet=True,
         compiler_directives={
