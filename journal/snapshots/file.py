@@ -13,7 +13,16 @@ from pathlib import Path
 from types import TracebackType
 
 from journal.errors import SnapshotDamaged
-from journal.snapshots.format import KIND_END, KIND_HEADER, KIND_RECORDS, MAGIC, Header, Reader, pack_block
+from journal.snapshots.format import (
+    KIND_END,
+    KIND_HEADER,
+    KIND_RECORDS,
+    MAGIC,
+    SINCE_1_1,
+    Header,
+    Reader,
+    pack_block,
+)
 from journal.util.files import sync_path
 
 
@@ -33,7 +42,7 @@ class SnapshotWriter:
 
     def header(self, header: Header) -> None:
         """Write the magic number and the header."""
-        self._write(MAGIC + pack_block(KIND_HEADER, header.pack()))
+        self._write(MAGIC + pack_block(KIND_HEADER, header.pack()) + SINCE_1_1)
 
     def records(self, packed: bytes) -> None:
         if packed:

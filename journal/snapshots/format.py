@@ -4,7 +4,7 @@
 
     "SYNODSNP"
     block header:  the cluster, slot and revision (``Header``)
-    block records  (any number)
+    block records  (any number; from version 1.1 on, the first is empty)
     block end:     the trailer, with the record count and digest (``records.Trailer``)
 
 A block is the payload length (4 bytes), the CRC-32 of kind and payload (4), the kind (1), and the payload.
@@ -69,6 +69,17 @@ class Header(NamedTuple):
 def pack_block(kind: int, payload: bytes) -> bytes:
     kind_byte = bytes([kind])
     return _BLOCK.pack(len(payload), crc32(payload, crc32(kind_byte)), kind) + payload
+
+
+SINCE_1_1: Final = pack_block(KIND_RECORDS, b"")
+"""The block after the header, from version 1.1 on. Earlier versions accept it, unlike a new header field, and
+never write it."""
+
+
+def predates_1_1(file: BinaryIO) -> bool:
+    """Return whether version 1.0 or an earlier one wrote a snapshot. Raises ``SnapshotDamaged``."""
+    Reader(file.read)
+    return file.read(len(SINCE_1_1)) != SINCE_1_1
 
 
 def read_end(file: BinaryIO) -> Trailer:

@@ -22,6 +22,10 @@ offer gets "expired", and no revision has two meanings.
 **Keeping the id.** A restore that keeps the cluster id keeps every certificate valid. A *mark* distinguishes
 its history from all others (``journal.model.witness``). Its first revision is derived from the mark's
 timestamp, so it is above the lost history and above anything that an earlier restore has reached.
+
+Version 1.0 counted that time from 1970, which gives 15 digits. This version counts from ``EPOCH_S``, unless a
+restore may have counted from 1970 before: revisions would then fall. That is so if the backup's revision or
+the machine shows such a restore, and for every backup that 1.0 wrote, because 1.0 may have restored it since.
 """
 
 from __future__ import annotations
@@ -39,7 +43,7 @@ from journal.errors import DataFolderError, RevisionCompacted, RevisionInFuture,
 from journal.model.witness import MARKED_AT_MAX, marked_at, new_mark
 from journal.paxos.membership import Member, Membership
 from journal.snapshots.file import reading
-from journal.snapshots.format import Header, read_end
+from journal.snapshots.format import Header, predates_1_1, read_end
 from journal.snapshots.origin import Origin, write_origin
 from journal.space import Space
 from journal.space.record import ABSENT, succeed
@@ -88,6 +92,7 @@ async def restore(
     check: Callable[[Space], None] | None = None,
     is_presence: Callable[[bytes], bool] | None = None,
     mark: str = "",
+    counts_from_1970: bool = False,
     puts: Mapping[bytes, bytes] | None = None,
 ) -> Header:
     """Create the ``folders`` (by node) of a new ``cluster`` from the snapshot ``file``; return its header.
@@ -96,7 +101,8 @@ async def restore(
     history that much higher. ``check`` sees the restored key space before any directory is published, and may
     reject it by raising. ``is_presence`` selects the keys that show a program to be connected; none is yet,
     so their leases expire as soon as there is a leader. ``mark`` (from ``next_mark``) allows keeping the old
-    id, and determines ``raise_by``. ``puts`` are keys to create at the first revision of a raised history.
+    id, and determines ``raise_by``; ``counts_from_1970`` says that an earlier restore may have done so (see
+    the module). ``puts`` are keys to create at the first revision of a raised history.
     Raises ``SnapshotDamaged``, ``DataFolderError``, ``RevisionCompacted``, ``RevisionInFuture``, ``OSError``.
     """
     for path in folders.values():
@@ -115,7 +121,9 @@ async def restore(
         raise RevisionCompacted(at, header.compacted)
     revision = header.revision if at is None else at
     if mark:
-        raise_by = (marked_at(mark) - _epoch_s(header)) * REVISIONS_A_SECOND - revision
+        with file.open("rb") as opened:
+            counts_from_1970 = counts_from_1970 or predates_1_1(opened)
+        raise_by = _first_revision(header, mark, counts_from_1970) - revision
         assert raise_by > 0
     assert raise_by or not puts
     first = Membership(tuple(Member(NodeId(node), endpoint) for node, endpoint in sorted(endpoints.items())))
@@ -169,8 +177,21 @@ def next_mark(header: Header, known: str, now: float) -> str:
     return new_mark(at_s, secrets.token_bytes(8))
 
 
+def _first_revision(header: Header, mark: str, counts_from_1970: bool) -> int:
+    """Return where a history begins. With 15 digits it always counts from 1970, as ``_epoch_s`` assumes."""
+    first = (marked_at(mark) - _epoch_s(header)) * REVISIONS_A_SECOND
+    if counts_from_1970 or first >= REVISION_EXACT_BELOW:
+        return marked_at(mark) * REVISIONS_A_SECOND
+    return first
+
+
+def counts_from_epoch(mark: str, revision: int) -> bool:
+    """Return whether a ``revision`` of the history ``mark`` shows that it counts from ``EPOCH_S``."""
+    return 0 <= marked_at(mark) - EPOCH_S <= revision // REVISIONS_A_SECOND < EPOCH_S
+
+
 def _epoch_s(header: Header) -> int:
-    """Return the time from which revisions count. A history that version 1.0 restored counts from 1970."""
+    """Return the time from which a backup's revisions count."""
     return EPOCH_S if header.revision < REVISION_EXACT_BELOW else 0
 
 

@@ -196,8 +196,7 @@ def join_worker(
         folder.set_endpoints(endpoints)
         machine = folder.write(with_traits(placed(machine, placement), traits))
         staged.rename(own)
-        mark = enrol.mark_at(endpoints, who.cluster, own)
-        return folder.write(machine._replace(mark=mark).with_roles(WORKER))
+        return folder.write(enrol.with_mark_at(folder, machine, endpoints, own).with_roles(WORKER))
 
     _join(folder, plan, traits)
 

@@ -32,7 +32,7 @@ from journal.types import NodeId
 from synod.admin.enrolment import make_authority
 from synod.admin.identities import create_token, keep_tokens
 from synod.admin.members import LOOK_INTERVAL_S, ensure, is_refusal, settled
-from synod.machine import disk, roster
+from synod.machine import disk, marks, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import NODE_PORT, SERVER, Machine
 from synod.machine.tokens import ADMITS, MachineToken
@@ -97,17 +97,19 @@ def redeem(folder: MachineFolder, machine: Machine, token: MachineToken, role: s
     if not folder.has_identity(program):
         raise MachineError(f"the token was refused: {refusal}", NEW_TOKEN)
     if not machine.roles:
-        machine = machine._replace(mark=mark_at(token.endpoints, token.cluster, folder.identity(program)))
+        machine = with_mark_at(folder, machine, token.endpoints, folder.identity(program))
     return folder.write(machine.with_roles(role))
 
 
-def mark_at(endpoints: Sequence[str], cluster: str, identity: Path) -> str:
-    """Return the mark of the history that has just admitted this machine."""
-    answers = statuses(endpoints, cluster, ASK_S, find_access(identity, "require")).values()
-    marks = [mark_of(each.history) for each in answers if not isinstance(each, str)]
-    if not marks:
-        raise MachineError(f"no node of cluster {cluster} answers", "Run this command again.")
-    return max(marks)
+def with_mark_at(
+    folder: MachineFolder, machine: Machine, endpoints: Sequence[str], identity: Path
+) -> Machine:
+    """Return ``machine`` with the mark of the history that has just admitted it."""
+    answers = statuses(endpoints, machine.cluster, ASK_S, find_access(identity, "require")).values()
+    histories = [(mark_of(each.history), each.revision) for each in answers if not isinstance(each, str)]
+    if not histories:
+        raise MachineError(f"no node of cluster {machine.cluster} answers", "Run this command again.")
+    return marks.with_mark(folder, machine, *max(histories))
 
 
 def admit(folder: MachineFolder, machine: Machine, program: str) -> None:

@@ -3,6 +3,7 @@
 =======================  =====================================================================
 ``machine.json``         its ``Machine``
 ``endpoints``            ``SYNOD_ENDPOINTS=…``, the environment of its programs; kept current
+``short-marks``          the restored histories that it knows to have short revisions; see ``marks``
 ``identity/PROGRAM/``    each program's identity; on a server also ``operator``
 ``node/``, ``agent/``    the programs' own directories, and ``balancer/``; see ``disk``
 ``joining/``             the identity that a pool's machine gets first, until it is in place
@@ -48,6 +49,7 @@ class MachineFolder:
         self.path = Path(os.environ.get(FOLDER_VARIABLE) or FOLDER).absolute()
         self.file = self.path / "machine.json"
         self.environment = self.path / "endpoints"
+        self.short_marks = self.path / "short-marks"
 
     def read(self) -> Machine:
         try:

@@ -227,6 +227,7 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
         disk.wipe(node)
     for name in ("balancer", "identity"):
         disk.wipe(folder.path / name)
+    folder.short_marks.unlink(missing_ok=True)
     folder.file.unlink()
     return kept
 

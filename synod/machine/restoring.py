@@ -36,7 +36,7 @@ from journal.status import NodeStatus
 from synod.admin.members import ensure, settled, statuses_of
 from synod.admin.restored_keys import mismatch
 from synod.admin.snapshots import is_agent_alive
-from synod.machine import disk, roster
+from synod.machine import disk, marks, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import Manager
 from synod.machine.plan import NODE_PORT, SERVER, Machine, options_of
@@ -113,7 +113,7 @@ def follow(folder: MachineFolder, manager: Manager, leading: NodeStatus) -> None
     if SERVER in machine.roles:
         machine = _give_up_node(folder, manager)
     folder.set_endpoints(member.endpoint for member in leading.members)
-    machine = machine._replace(mark=mark_of(leading.history))
+    machine = marks.with_mark(folder, machine, mark_of(leading.history), leading.revision)
     restart_clients(folder, manager, machine)
     folder.write(machine)  # last: until then all of it is done again
 
@@ -166,8 +166,11 @@ def restore_node(
 ) -> None:
     """Make this machine the only node of a new history with the content of a backup. It is not started."""
     machine, home, own_keys = folder.read(), folder.path / "node", folder.identity("node")
+    first_revision = 0
 
     def check(space: Space) -> None:
+        nonlocal first_revision
+        first_revision = space.revision
         if why := mismatch(space, machine.cluster, keys_dir):
             raise MachineError(why, "Nothing was restored.")
 
@@ -187,6 +190,7 @@ def restore_node(
             check=check,
             is_presence=is_agent_alive,
             mark=mark,
+            counts_from_1970=marks.may_count_from_1970(folder, machine),
             puts={keys.succession(machine.cluster): word.pack()},
         )
     )
@@ -200,5 +204,6 @@ def restore_node(
         )
         machine = machine.with_roles(*machine.wanted)
     folder.set_endpoints([machine.at(NODE_PORT)])
-    folder.write(machine._replace(node=node, is_node_made=True, mark=mark, restoring=backup.id))
+    machine = marks.with_mark(folder, machine, mark, first_revision)
+    folder.write(machine._replace(node=node, is_node_made=True, restoring=backup.id))
     disk.take_restored(home)

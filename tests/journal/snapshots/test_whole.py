@@ -346,8 +346,8 @@ def test_block_missing_from_a_snapshot_file_is_detected(tmp_path: Path) -> None:
     starts = [8]
     while starts[-1] < len(data):
         starts.append(starts[-1] + 9 + int.from_bytes(data[starts[-1] : starts[-1] + 4], "big"))
-    assert len(starts) > 5
-    for first, second in pairwise(starts[1:-1]):
+    assert len(starts) > 6
+    for first, second in pairwise(starts[2:-1]):  # after the header and the block without records
         path.write_bytes(data[:first] + data[second:])
         with pytest.raises(SnapshotDamaged):
             read_all(path)

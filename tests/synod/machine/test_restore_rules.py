@@ -31,7 +31,7 @@ from journal.storage.identity import read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.types import Revision
 from synod.admin.enrolment import make_authority
-from synod.machine import backups, restoring
+from synod.machine import backups, enrol, restoring
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import Machine, options_of
 from tests.journal.space.world import World
@@ -95,6 +95,37 @@ def test_two_restores_of_one_file_share_no_mark_and_no_revision(
     assert f"old/{server.read().mark}" in options_of(server.read(), "balancer", "")
 
 
+@pytest.mark.parametrize("joins", [False, True])
+@pytest.mark.parametrize(
+    ("followed", "digits"),
+    [
+        ([(EARLY, EPOCH_S)], 14),
+        ([(EARLY, 0)], 15),
+        ([(EARLY, 0), (LATE, EPOCH_S)], 15),
+        ([(EARLY, None)], 15),
+    ],
+)
+def test_a_restore_counts_from_1970_if_a_history_that_the_machine_followed_may_have(
+    server: MachineFolder,
+    backup: restoring.Backup,
+    monkeypatch: pytest.MonkeyPatch,
+    joins: bool,
+    followed: list[tuple[str, int | None]],
+    digits: int,
+) -> None:
+    """An epoch of None stands for a node that has not caught up."""
+    for mark, epoch_s in followed:
+        revision = 0 if epoch_s is None else (marked_at(mark) - epoch_s) * REVISIONS_A_SECOND
+        node = Mock(history=f"old/{mark}", revision=revision, members=[Mock(endpoint="127.0.0.1:7401")])
+        if joins:
+            monkeypatch.setattr(enrol, "statuses", Mock(return_value={"": node}))
+            server.write(enrol.with_mark_at(server, server.read(), [], server.identity("operator")))
+        else:
+            restoring.follow(server, Mock(), node)
+    restore(server, backup)
+    assert len(str(restored(server))) == digits
+
+
 def test_a_mark_is_new_and_later_whatever_the_clock(backup: restoring.Backup) -> None:
     assert next_mark(backup.header, "", 5.0) != next_mark(backup.header, "", 5.0)
     assert next_mark(backup.header, LATE, 5.0) > LATE
@@ -150,7 +181,7 @@ def test_a_restore_that_is_cut_off_at_any_step_can_be_run_again(
 def node(mark: str, *, leader: int | None) -> Any:
     members = [SimpleNamespace(endpoint="127.0.0.2:7401")]
     return SimpleNamespace(
-        node=1, leader=leader, history=f"old/1.01020304,{mark}".strip(","), members=members
+        node=1, leader=leader, revision=0, history=f"old/1.01020304,{mark}".strip(","), members=members
     )
 
 

@@ -11,6 +11,7 @@ import grpc
 import pytest
 import trio
 
+from journal.model.witness import marked_at
 from journal.offers import Offer, Put
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.snapshots.restore import next_mark, restore
@@ -65,6 +66,12 @@ def test_each_restore_has_its_own_cluster_id_and_revisions_of_14_digits(tmp_path
                 process.kill()
     assert headers[0].cluster_id != headers[1].cluster_id
     assert headers[0].revision < headers[1].revision < 10**14
+
+
+def test_a_mark_stays_later_than_that_of_a_backup_whose_restore_had_a_clock_far_ahead(tmp_path):
+    with closing(LevelDBStorage(restored(backed_up(), tmp_path / "first", 3_000_000_000))) as storage:
+        header = save(storage, tmp_path / "backup")
+    assert marked_at(next_mark(header, "", 1_900_000_000)) > 3_000_000_000
 
 
 def test_revisions_rise_when_a_history_that_version_1_0_restored_is_restored_again(tmp_path, monkeypatch):
