@@ -24,11 +24,15 @@ from scripts.reference.aws import aws_services
 from scripts.reference.operators import reference
 
 ROOT = Path(__file__).resolve().parents[2]
-INTRODUCTION = """# Python client
+USUAL = ("timeout_s: Timeout", "at: int | None", "consistency: Consistency", "label: str")
+"""Parameters whose type is given once, in the introduction."""
+INTRODUCTION = f"""# Python client
 
 This page lists the classes and functions of `journal.client`, `journal.aio`, `journal.sync` and
 `journal.recipes`. `make reference` writes it from their docstrings. For an introduction, see
 [Write a client](../tutorials/write-a-client.md).
+
+Signatures leave out these types: {", ".join(f"`{parameter}`" for parameter in USUAL)}.
 """
 
 
@@ -126,7 +130,9 @@ def page() -> str:
 
 
 def _class(node: ast.ClassDef) -> Iterator[str]:
-    bases = [base for base in map(ast.unparse, node.bases) if base.endswith(("Error", "Exception"))]
+    bases = [
+        base for base in map(ast.unparse, node.bases) if base.endswith(("Error", "Exception", "Request"))
+    ]
     yield f"### `{node.name}{f'({bases[0]})' if bases else ''}`\n"
     if node.name.islower():  # it is called as a function is
         maker = next(each for each in node.body if _is_maker(each))
@@ -158,7 +164,7 @@ def _attributes(node: ast.ClassDef) -> Iterator[str]:
                 continue
             kind = f": {ast.unparse(each.annotation)}" if isinstance(each, ast.AnnAssign) else ""
             given = "" if each.value is None or body is not node.body else ast.unparse(each.value)
-            value = f" = {given}" if given and "field(" not in given else ""
+            value = f" = {given}" if given not in ("", repr(name)) and "field(" not in given else ""
             found.append(f"- `{name}{kind}{value}`{f': {text}' if text else ''}")
     if found:
         yield "\n".join(found) + "\n"
@@ -180,7 +186,8 @@ def _function(node: Function, heading: str) -> Iterator[str]:
     arguments = _arguments(node)
     if "call" in marks or "block" in marks:
         arguments = f"journal, {arguments}"
-    result = f" -> {ast.unparse(node.returns)}" if node.returns and waits in ("", "await ") else ""
+    returns = ast.unparse(node.returns) if node.returns and waits in ("", "await ") else "None"
+    result = "" if returns == "None" else f" -> {returns}"
     signature = node.name if "property" in marks else f"{waits}{node.name}({arguments}){result}"
     yield f"{heading} `{node.name}`\n"
     if "property" not in marks:
@@ -190,7 +197,10 @@ def _function(node: Function, heading: str) -> Iterator[str]:
 
 def _arguments(node: Function) -> str:
     named = re.sub(r"^(self|journal: Journal)(, )?", "", ast.unparse(node.args))
-    return named.replace("=", " = ")
+    named = named.replace("=", " = ")
+    for parameter in USUAL:
+        named = named.replace(f"{parameter} = ", f"{parameter.partition(':')[0]}=")
+    return named
 
 
 def _prose(text: str | None) -> str:

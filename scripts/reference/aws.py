@@ -18,11 +18,11 @@ INTRODUCTION = """# AWS services
 The services and calls that `synod api` serves. `make reference` writes this page from the handlers. For how
 to connect, start at [the ECS API](ecs-api.md).
 
-A call that is not listed is refused as unsupported. Every parameter of a listed call takes effect, unless a
-table below says otherwise:
+A call that is not listed is refused as unsupported. Every parameter of a listed call takes effect, unless it
+is listed below as:
 
 - **stored only**: it is kept with the resource, and described where AWS describes it. It does nothing else.
-- **no meaning here**: it is accepted and has no effect, for the reason given.
+- **ignored**: it is accepted and has no effect, for the reason given.
 - **refused**: a call that uses the feature fails. A value that turns it off may be accepted.
 - **[not enforced](#not-enforced)**: a protection that Synod cannot give. The call succeeds with a warning.
 
@@ -46,9 +46,9 @@ header `x-synod-warnings` (a JSON list), which `synod apply` prints. The same go
 [settings of load balancers](load-balancers.md#not-enforced). `enableExecuteCommand` warns only if it is
 sent as false. `RoleArn` never warns, because AWS requires it in most calls.
 
-| service | calls | parameters | why, and what to do instead |
-|---|---|---|---|"""
-KINDS = {"stored": "stored only", "ignored": "no meaning here", "refused": "refused"}
+| parameters | why, and what to do instead |
+|---|---|"""
+KINDS = {"refused": "Refused", "stored": "Stored only", "ignored": "Ignored"}
 
 
 def aws_services() -> str:
@@ -57,10 +57,19 @@ def aws_services() -> str:
     lines = [INTRODUCTION, "| service | calls |", "|---|---|"]
     lines += [f"| {title} (`{it.name}`) | {', '.join(_served(it))} |" for title, it in titled]
     lines.append(NOT_ENFORCED)
-    lines += [f"| {title} {row}" for title, it in titled for row in _rows(it, {"unenforced": ""})]
+    by_reason: dict[str, list[str]] = defaultdict(list)
     for title, service in titled:
-        if rows := list(_rows(service, KINDS)):
-            lines += ["", f"## {title}", "", "| calls | parameters | effect |", "|---|---|---|", *rows]
+        for calls, parameters, reason in _rows(service, "unenforced"):
+            by_reason[reason].append(f"{calls} ({title}): {parameters}")
+    lines += [f"| {'; '.join(parameters)} | {reason} |" for reason, parameters in by_reason.items()]
+    for title, service in titled:
+        sections = {effect: list(_rows(service, kind)) for kind, effect in KINDS.items()}
+        if any(sections.values()):
+            lines += ["", f"## {title}"]
+        for effect, rows in sections.items():
+            if rows:
+                lines += ["", f"{effect}:", ""]
+                lines += [f"- {calls}: {names}{f' ({why})' if why else ''}" for calls, names, why in rows]
     return "\n".join(lines) + "\n"
 
 
@@ -76,8 +85,8 @@ def _served(service: Service[Any]) -> Iterator[str]:
             yield name
 
 
-def _rows(service: Service[Any], kinds: dict[str, str]) -> Iterator[str]:
-    """Yield one row for the parameters that have the same exemption in the same calls."""
+def _rows(service: Service[Any], wanted: str) -> Iterator[tuple[str, str, str]]:
+    """Yield calls, parameters and reason, for the parameters with the same exemption in the same calls."""
     operations = load(service.name, service.version).operations
     calls: dict[tuple[str, Exemption], list[str]] = defaultdict(list)
     for name in _served(service):
@@ -85,10 +94,10 @@ def _rows(service: Service[Any], kinds: dict[str, str]) -> Iterator[str]:
             calls[exempt].append(name)
     paths: dict[tuple[str, str], list[str]] = defaultdict(list)
     for (path, (kind, reason, _)), names in calls.items():
-        if kind in kinds:
-            paths[", ".join(names), ": ".join(filter(None, (kinds[kind], reason)))].append(f"`{path}`")
-    for (called, effect), found in sorted(paths.items()):
-        yield f"| {called} | {', '.join(sorted(found))} | {effect} |"
+        if kind == wanted:
+            paths[", ".join(names), reason].append(f"`{path}`")
+    for (called, reason), found in sorted(paths.items()):
+        yield called, ", ".join(sorted(found)), reason
 
 
 def _exempt(declared: Declared, shape: Any, where: str = "") -> Iterator[tuple[str, Exemption]]:

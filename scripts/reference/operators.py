@@ -1,6 +1,6 @@
 """Make ``docs/reference/options.md``: all options, metrics, limits and keys, as the code has them.
 
-Commands are asked for their options. Metrics and limits are read from the source, without running it: a
+Commands are asked for their options. Metrics, and what limits mean, are read from the source: a
 metric is whatever is made with a name that begins with ``synod_``. Tests compare the metrics with what
 processes serve.
 """
@@ -8,9 +8,11 @@ processes serve.
 from __future__ import annotations
 
 import ast
-from collections import Counter
+import importlib
+import re
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import compress, pairwise
 from pathlib import Path
 from typing import Any
 
@@ -28,32 +30,39 @@ INTRODUCTION = """# Options, metrics, limits and keys
 [Troubleshooting](../guides/troubleshooting.md).
 """
 
-GROUPS = {
-    "connection": (
-        "--endpoints",
-        "--dir",
-        "--cluster",
-        "--identity",
-        "--tls",
-        "--transport",
-        "--timeout",
-        "--json",
-    ),
-}
-SHARED_MIN = 4
-"""An option that so many commands have, in the same words, is described once."""
-
-PROGRAMS = (
-    ("all", "journal/program/monitoring.py"),
-    ("scheduler, api", "cluster/reports/metrics.py"),
-    ("scheduler, api", "cluster/controller/metrics.py"),
-    ("scheduler", "schedulers/metrics.py"),
-    ("api", "api/metrics.py"),
-    ("api", "api/events/dispatcher.py"),
-    ("balancer", "balancer/metrics.py"),
-    ("agent", "agent/serve/metrics.py"),
+CONNECTION = (
+    "--endpoints",
+    "--dir",
+    "--cluster",
+    "--identity",
+    "--tls",
+    "--transport",
+    "--timeout",
+    "--json",
 )
-"""Where metrics of processes other than nodes are made, and who serves them."""
+GROUPS = {
+    "ECS": (*CONNECTION, "--profile", "--endpoint-url", "--cluster-name"),
+    "API": (*CONNECTION, "--profile", "--endpoint-url"),
+    "connection": CONNECTION,
+    "program": ("--join-token", "--join-endpoints", "--http-listen", "--log-level", "--log-format"),
+    "server": ("--region", "--account", "--auth", "--user-rate", "--audit-log"),
+}
+"""Names for the shared options that come together. A group stands before those that it includes."""
+SHARED_MIN = 4
+"""An option that so many commands have, in the same words, is described at the top."""
+REFERRED_WORDS_MIN = 15
+"""A command refers to an earlier one for the options that they share, if those take so many words."""
+
+PROGRAMS = {
+    "a node": ("journal/program/node_metrics.py",),
+    "every other process": ("journal/program/monitoring.py",),
+    "a scheduler or the API": ("cluster/reports/metrics.py", "cluster/controller/metrics.py"),
+    "a scheduler": ("schedulers/metrics.py",),
+    "the API": ("api/metrics.py", "api/events/dispatcher.py"),
+    "a balancer": ("balancer/metrics.py",),
+    "an agent": ("agent/serve/metrics.py",),
+}
+"""Who serves metrics, and where they are made."""
 
 LIMITS = (
     (
@@ -68,6 +77,22 @@ LIMITS = (
 )
 """A table's title, introduction, file and class; without a class: the constants of the file."""
 
+TUNING = {
+    *("entry_work_max", "turn_work_max", "arrivals_work_max", "turn_answers_max", "reply_bytes_max"),
+    *("lease_ends_max", "lease_end_keys_max", "learn_bytes_max", "learned_bytes_max", "log_trim_step_slots"),
+    *("snapshot_chunk_bytes_max", "snapshot_step_records", "scrub_records_per_step", "scrub_step_ms"),
+    *("entry_offers_max", "entry_bytes_max", "late_bytes", "log_reach_bytes", "tail_recent_bytes_max"),
+}
+"""The portions in which a node does its work. No user sets one or runs into one, so they are not listed."""
+OPTION_DEFAULTS = {
+    *("user_requests_per_s", "heartbeat_s", "requests_inflight_max", "sweep_interval_s"),
+    *("token_keep_s", "stopped_keep_s", "deleted_keep_s", "log_slots_retained", "log_bytes_retained"),
+}
+"""Settings that are listed as the options that set them."""
+
+Row = tuple[str, str, str]
+"""An option's names with its value, its default and its description."""
+
 
 def reference() -> str:
     """Return the whole page."""
@@ -80,28 +105,32 @@ def reference() -> str:
 
 def _keys() -> Iterator[str]:
     def row(kind: Kind) -> tuple[str, ...]:
-        declared = kind.declared
         record = f"`{kind.record.__name__}`: " if kind.record else ""
-        writers = [role for role in ("api", "scheduler", "agent", "balancer") if getattr(declared, role)]
-        reset = "deletes" if declared.reset else "keeps"
-        return f"`{declared.pattern}`", record + declared.holds, ", ".join(writers), reset
+        kept = "" if kind.declared.reset else " †"
+        return f"`{kind.declared.pattern}`{kept}", record + kind.declared.holds
 
     yield "## Keys\n"
-    yield "Operators may write every key; [Security](security.md) says what the other roles may do."
-    yield "The last column is about the API's `POST /_synod/reset`.\n"
+    yield "[Security](security.md#keys) says who may write them. The API's `POST /_synod/reset` deletes all"
+    yield "but those marked †.\n"
     for title, replicated in (("Replicated in `ClusterState`", True), ("Read on demand", False)):
         yield f"### {title}\n"
-        rows = [row(kind) for kind in Kind if kind.declared.replicated is replicated]
-        yield from _table(("key", "record", "other writers", "reset"), rows)
+        yield from _table(
+            ("key", "record"), [row(kind) for kind in Kind if kind.declared.replicated is replicated]
+        )
 
 
 # -- options ------------------------------------------------------------------------------
 
 
 def _options() -> Iterator[str]:
-    commands = [found for names in SECTIONS.values() for name in names for found in _commands(name)]
-    rows = {name: list(_rows(command)) for name, command in commands}
-    often = Counter(row for found in rows.values() for row in found)
+    sections = {
+        title: {usage: command for name in names for usage, command in _commands(name)}
+        for title, names in SECTIONS.items()
+    }
+    rows = {
+        usage: list(_rows(command)) for section in sections.values() for usage, command in section.items()
+    }
+    often = Counter(row for options in rows.values() for row in options)
     shared = [row for row, count in often.items() if count >= SHARED_MIN]
     yield "## Options\n"
     yield (
@@ -111,43 +140,88 @@ def _options() -> Iterator[str]:
         " refuses a fraction; one that counts hours or days refuses `6M`, which could mean months.\n"
     )
     yield (
-        "A repeatable option takes effect each time, and lists with commas (`--members`,"
-        " `--roles`, `--runtime`) are joined. Of `--endpoints`, of any other option, and of one NAME in"
-        " `NAME=VALUE`, only the last counts, with a warning. Quotas and `--provider` refuse the same NAME"
-        " twice.\n"
+        "An option that is followed by … can be repeated, and lists with commas (`--members`, `--roles`,"
+        " `--runtime`) are joined. Of `--endpoints`, of any other option, and of one NAME in `NAME=VALUE`,"
+        " only the last counts, with a warning. Quotas and `--provider` refuse the same NAME twice.\n"
     )
-    yield "`synod COMMAND --help` has examples. Many commands share these:\n"
+    yield "`synod COMMAND --help` has examples.\n"
+    yield "### Shared options\n"
     yield from _table(("option", "default", "what"), shared)
-    for group, members in GROUPS.items():
-        yield f"The *{group}* options are {', '.join(f'`{option}`' for option in members)}.\n"
-    for name, command in commands:
-        yield f"### `synod {name}`\n"
-        yield f"{_line(command.get_short_help_str(300))}\n"
-        own = [row for row in rows[name] if row not in shared]
-        if own:
-            yield from _table(("option", "default", "what"), own)
-        also = [row[0].partition(" ")[0].strip("`") for row in rows[name] if row in shared]
-        if also:
-            yield f"{'Also' if own else 'Options:'} {', '.join(_grouped(also))}.\n"
+    yield "They come in these groups:\n"
+    for group, members in sorted(GROUPS.items(), key=lambda item: len(item[1])):
+        yield f"- The *{group}* options are {_grouped(members, but=group)}."
+    yield ""
+    described: dict[Row, str] = {}
+    for title, commands in sections.items():
+        differences = {
+            group: {usage: _difference(rows[usage], shared, group) for usage in commands}
+            for group in ((), *GROUPS.values())
+        }
+        usual = min(differences, key=lambda group: len("".join(differences[group].values())))
+        yield f"### {title}\n"
+        yield f"These commands take {_grouped(usual) or 'no shared options'}, except as noted.\n"
+        for usage, command in commands.items():
+            yield f"#### `synod {usage}`\n"
+            own = [row for row in rows[usage] if row not in shared]
+            referred = _referred(own, described)
+            sentences = [_line(command.get_short_help_str(300)), differences[usual][usage]]
+            for earlier, same in referred.items():
+                name = re.sub(r" [^a-z].*", "", earlier)
+                anchor = re.sub(r"[^\w -]", "", earlier.lower()).replace(" ", "-")
+                sentences.append(f"As in [`{name}`](#synod-{anchor}): {_grouped([*map(_name, same)])}.")
+                own = [row for row in own if row not in same]
+            yield f"{' '.join(filter(None, sentences))}\n"
+            if len(own) == 1:
+                [(option, default, text)] = own
+                note = " (required)" if default == "required" else f" (default: {default})" if default else ""
+                yield f"- {option}{note}: {text}\n"
+            elif own:
+                yield from _table(("option", "default", "what"), own)
+            described = dict.fromkeys(own, usage) | described
 
 
-def _grouped(options: list[str]) -> list[str]:
+def _name(row: Row) -> str:
+    """Return the longest name of an option."""
+    return re.split(r"[ ,`]", row[0].removeprefix("`"))[0]
+
+
+def _referred(rows: list[Row], described: dict[Row, str]) -> dict[str, list[Row]]:
+    """Return the rows that are left to the table of an earlier command, by that command."""
+    earlier: dict[str, list[Row]] = defaultdict(list)
+    for row in rows:
+        if row in described:
+            earlier[described[row]].append(row)
+    return {
+        usage: same
+        for usage, same in earlier.items()
+        if sum(len(cell.split()) for row in same for cell in row) >= REFERRED_WORDS_MIN
+    }
+
+
+def _difference(rows: list[Row], shared: list[Row], usual: Sequence[str]) -> str:
+    """Return how a command's shared options differ from the usual ones of its section."""
+    taken = [_name(row) for row in rows if row in shared]
+    more = [option for option in taken if option not in usual]
+    fewer = [option for option in usual if option not in map(_name, rows)]
+    also = "Also takes" if usual else "Takes"
+    changes = [f"{verb} {_grouped(it)}." for verb, it in ((also, more), ("Does not take", fewer)) if it]
+    return min(" ".join(changes), f"Shared options: {_grouped(taken) or 'none'}.", key=len)
+
+
+def _grouped(options: Sequence[str], but: str = "") -> str:
     """Return the names of the ``GROUPS`` that ``options`` include whole, and then the other options."""
     groups = []
     for group, members in GROUPS.items():
-        if set(members) <= set(options):
+        if group != but and set(members) <= set(options):
             groups.append(f"the {group} options")
             options = [option for option in options if option not in members]
-    return [*groups, *(f"`{option}`" for option in options)]
+    names = [*groups, *(f"`{option}`" for option in options)]
+    return (" and " if len(names) == 2 else ", ").join(names)
 
 
 def _commands(name: str, command: click.Command | None = None) -> Iterator[tuple[str, click.Command]]:
     command = command or app.commands[name]
-    arguments = [
-        f"[{each.human_readable_name}]" if not each.required else each.human_readable_name
-        for each in command.params
-        if isinstance(each, click.Argument)
-    ]
+    arguments = [_argument(each) for each in command.params if isinstance(each, click.Argument)]
     if not isinstance(command, click.Group) or command.invoke_without_command:
         yield " ".join([name, *arguments]), command
     if isinstance(command, click.Group):
@@ -155,18 +229,29 @@ def _commands(name: str, command: click.Command | None = None) -> Iterator[tuple
             yield from _commands(f"{name} {part}", below)
 
 
-def _rows(command: click.Command) -> Iterator[tuple[str, str, str]]:
+def _argument(argument: click.Argument) -> str:
+    if argument.metavar and argument.metavar.startswith("["):
+        return argument.metavar
+    name = argument.metavar or argument.human_readable_name + ("…" if argument.nargs == -1 else "")
+    return name if argument.required else f"[{name}]"
+
+
+def _rows(command: click.Command) -> Iterator[Row]:
     for option in command.params:
         if isinstance(option, click.Option) and not option.hidden:
-            names = ", ".join(sorted(option.opts + option.secondary_opts, key=len, reverse=True))
+            names = ", ".join([*sorted(option.opts, key=len, reverse=True), *option.secondary_opts])
             value = "" if option.is_flag else f" {_value(option)}"
             text, _, told = (option.help or "").partition("  [")
-            default = told.removesuffix("]").removeprefix("default: ")
+            default = told.removesuffix("]").removeprefix("default").lstrip(": ")
             if option.required:
                 default = "required"
+            elif option.show_default is True and option.secondary_opts:
+                default = f"`{(option.opts if option.default else option.secondary_opts)[0]}`"
             elif option.show_default is True and option.default != "":
                 default = _shown(option.default[0] if isinstance(option.default, list) else option.default)
-            yield f"`{names}{value}`", default, _line(text)
+            is_repeatable = "repeatable" in text.lower()
+            text = re.sub(r"[;.] [Rr]epeatable\.$", ".", _line(text))
+            yield f"`{names}{value}`{'…' if is_repeatable else ''}", default, text
 
 
 def _shown(value: Any) -> str:
@@ -195,12 +280,11 @@ def _is_number(kind: object) -> bool:
 def _metrics() -> Iterator[str]:
     yield "## Metrics\n"
     yield "`--http-listen` serves them at `/metrics`, for Prometheus, with the usual `process_…` and"
-    yield "`python_gc_…`. Histograms have `_bucket`, `_sum` and `_count`.\n"
-    yield "### Of a node\n"
-    yield from _table(("metric", "kind", "labels", "what"), list(_made("journal/program/node_metrics.py")))
-    yield "### Of agents, schedulers and the API\n"
-    rows = [(row[0], by, *row[1:]) for by, path in PROGRAMS for row in _made(path)]
-    yield from _table(("metric", "served by", "kind", "labels", "what"), rows)
+    yield "`python_gc_…`. Labels are in braces. A name that ends in `_total` is a counter, and any other"
+    yield "a gauge, unless it is marked as a histogram, which has `_bucket`, `_sum` and `_count`.\n"
+    for program, paths in PROGRAMS.items():
+        yield f"### Of {program}\n"
+        yield from _table(("metric", "what"), [row for path in paths for row in _made(path)])
 
 
 KINDS = {
@@ -217,8 +301,8 @@ KINDS = {
 """What makes a metric, its kind, and which argument has the labels, if they are not ``labels=``."""
 
 
-def _made(path: str) -> Iterator[tuple[str, str, str, str]]:
-    """Yield name, kind, labels and text of each metric that a module makes, in their order."""
+def _made(path: str) -> Iterator[tuple[str, str]]:
+    """Yield the name with its labels, and the text, of each metric that a module makes, in their order."""
     module = _parsed(path)
     known = {
         ast.unparse(each.targets[0]): each.value for each in ast.walk(module) if isinstance(each, ast.Assign)
@@ -234,7 +318,8 @@ def _made(path: str) -> Iterator[tuple[str, str, str, str]]:
             labels = call.args[place]
         full = f"{name}_total" if kind == "counter" else name
         text = ast.literal_eval(call.args[1]).rstrip(".")
-        yield f"`{full}`", kind, ", ".join(f"`{label}`" for label in _labels(labels, known)), _line(text)
+        braces = f"{{{','.join(names)}}}" if (names := _labels(labels, known)) else ""
+        yield f"`{full}{braces}`{' (histogram)' if kind == 'histogram' else ''}", _line(text)
 
 
 def _labels(node: ast.expr | None, known: dict[str, ast.expr]) -> Sequence[str]:
@@ -264,6 +349,7 @@ def _limits() -> Iterator[str]:
 
 def _constants(path: str, name: str) -> Iterator[tuple[str, str, str]]:
     body: list[ast.stmt] = _parsed(path).body
+    module = importlib.import_module(path.removesuffix(".py").replace("/", "."))
     if name:
         [found] = [each for each in body if isinstance(each, ast.ClassDef) and each.name == name]
         body = found.body
@@ -273,14 +359,14 @@ def _constants(path: str, name: str) -> Iterator[tuple[str, str, str]]:
         target = ast.unparse(each.target if isinstance(each, ast.AnnAssign) else each.targets[0])
         said = after.value if isinstance(after, ast.Expr) else None
         text = str(said.value) if isinstance(said, ast.Constant) else ""
-        expression = ast.unparse(each.value)
-        if set(expression) <= set("0123456789_.*+- "):  # else it is a setting, and no limit
-            yield f"`{target}`", _number(target, expression), _line(text)
+        value = getattr(getattr(module, name)() if name else module, target)
+        is_listed = not target.startswith("_") and target not in TUNING | OPTION_DEFAULTS
+        if is_listed and type(value) in (int, float):  # else it is a setting, and no limit
+            yield f"`{target}`", _number(target, value), _line(text)
 
 
-def _number(name: str, expression: str) -> str:
-    """Return what a limit's expression comes to, in the largest unit of bytes that it is whole in."""
-    value: Any = eval(expression, {"__builtins__": {}})  # digits and signs of our own source
+def _number(name: str, value: float) -> str:
+    """Return a limit's value; one of bytes in the largest unit that it is whole in."""
     if "byte" in name.lower():
         for unit, size in (("MiB", 1 << 20), ("KiB", 1 << 10)):
             if value >= size and value % size == 0:
@@ -300,8 +386,10 @@ def _line(text: str) -> str:
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    yield f"| {' | '.join(head)} |"
-    yield "|---" * len(head) + "|"
+    """Yield a table, without the columns that are empty."""
+    used = [any(column) for column in zip(*rows, strict=True)]
+    yield f"| {' | '.join(compress(head, used))} |"
+    yield "|---" * sum(used) + "|"
     for row in rows:
-        yield f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in row)} |"
+        yield f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in compress(row, used))} |"
     yield ""

@@ -75,7 +75,7 @@ def _introspection_address(text: str) -> str:
     "file_systems",
     metavar="FILE-SYSTEM=DIR",
     help="Mount point of a shared file system that task definitions name, such as"
-    " fs-0123456789abcdef0=/mnt/shared. The one named synod-jobs holds jobs' outputs and checkpoints.",
+    " fs-0123456789abcdef0=/mnt/shared. The one named synod-jobs holds jobs' outputs and checkpoints",
 )
 @option(
     "--lease-ttl",

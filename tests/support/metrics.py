@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -24,6 +25,17 @@ def fetch(address: str, path: str) -> tuple[int, str]:
 
 def families(text: str) -> dict[str, Metric]:
     return {family.name: family for family in text_string_to_metric_families(text)}
+
+
+def documented(*programs: str) -> dict[str, tuple[str, set[str]]]:
+    """Metric to (kind, labels), from the tables of docs/reference/options.md for these programs."""
+    text = (ROOT / "docs/reference/options.md").read_text()
+    tables = "".join(text.split(f"### Of {program}\n")[1].partition("\n#")[0] for program in programs)
+    rows = re.findall(r"^\| `(\w+)(?:\{(.+?)\})?`(?: \((histogram)\))? \| .+ \|$", tables, re.MULTILINE)
+    return {
+        name: (marked or ("counter" if name.endswith("_total") else "gauge"), set(re.findall(r"\w+", labels)))
+        for name, labels, marked in rows
+    }
 
 
 def full_name(family: Metric) -> str:

@@ -20,7 +20,7 @@ from prometheus_client import Metric
 from journal.status import ALARMS
 from synod.local import LocalCluster
 from synod.local.state import free_ports
-from tests.support.metrics import DEADLINE_S, ROOT, families, fetch, full_name, value
+from tests.support.metrics import DEADLINE_S, ROOT, documented, families, fetch, full_name, value
 from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 
@@ -39,15 +39,8 @@ def served(synod: Synod, here: LocalCluster) -> list[dict[str, Metric]]:
     return [families(fetch(node["http"], "/metrics")[1]) for node in nodes]
 
 
-def documented() -> dict[str, tuple[str, set[str]]]:
-    """Metric to (kind, labels), of the table in docs/reference/options.md."""
-    text = (ROOT / "docs/reference/options.md").read_text()
-    rows = re.findall(r"^\| `(\w+)` \| (gauge|counter|histogram) \| ([^|]*) \| .+ \|$", text, re.MULTILINE)
-    return {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in rows}
-
-
 def test_the_table_in_the_documents_is_what_is_served(served: list[dict[str, Metric]]) -> None:
-    table = documented()
+    table = documented("a node")
     for node in served:
         own = [family for family in node.values() if family.name.startswith("synod_")]
         assert {full_name(family): family.type for family in own} == {

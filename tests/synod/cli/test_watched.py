@@ -13,7 +13,7 @@ from prometheus_client import Metric
 
 from synod.local import LocalCluster
 from synod.local.api import wait_api
-from tests.support.metrics import ROOT, families, fetch, full_name, value
+from tests.support.metrics import ROOT, documented, families, fetch, full_name, value
 from tests.support.waiting import until
 from tests.synod.cli.conftest import ALONE, READY_S, Synod
 
@@ -89,21 +89,6 @@ def test_each_program_says_once_that_the_journal_is_away_and_once_that_it_is_bac
         assert (log.count("event='journal.away'"), log.count("event='journal.back'")) == (1, 1), log
 
 
-def documented() -> dict[str, tuple[set[str], str, set[str]]]:
-    """Metric to (served by, kind, labels), of the table in docs/reference/options.md."""
-    text = (ROOT / "docs/reference/options.md").read_text()
-    row = r"^\| `(\w+)` \| ([a-z, ]+) \| (gauge|counter|histogram) \| ([^|]*) \| .+ \|$"
-    rows = re.findall(row, text, re.MULTILINE)
-    return {
-        name: (
-            {"agent", "scheduler", "api"} if by == "all" else set(by.split(", ")),
-            kind,
-            set(re.findall(r"`(\w+)`", labels)),
-        )
-        for name, by, kind, labels in rows
-    }
-
-
 @pytest.fixture(scope="module")
 def served(whole: LocalCluster) -> dict[str, dict[str, Metric]]:
     """What each program serves, by its kind."""
@@ -119,15 +104,20 @@ def served(whole: LocalCluster) -> dict[str, dict[str, Metric]]:
 
 
 def test_the_table_in_the_documents_is_what_programs_serve(served: dict[str, dict[str, Metric]]) -> None:
-    table = documented()
+    tables = {
+        "agent": ("an agent",),
+        "scheduler": ("a scheduler", "a scheduler or the API"),
+        "api": ("the API", "a scheduler or the API"),
+    }
     for program, found in served.items():
+        table = documented("every other process", *tables[program])
         own = {name: family for name, family in found.items() if name.startswith("synod_")}
         assert {full_name(family): family.type for family in own.values()} == {
-            name: kind for name, (by, kind, _labels) in table.items() if program in by
+            name: kind for name, (kind, _labels) in table.items()
         }
         for family in own.values():
             labels = {label for sample in family.samples for label in sample.labels} - {"le"}
-            assert labels in (table[full_name(family)][2], set()), family.name
+            assert labels in (table[full_name(family)][1], set()), family.name
     assert value(served["scheduler"], "synod_instances", state="active") == 1
     assert value(served["agent"], "synod_agent_connected") == 1
     asked = {"service": "ecs", "operation": "ListClusters", "result": "OK"}
