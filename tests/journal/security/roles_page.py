@@ -69,14 +69,13 @@ def lines() -> list[Line]:
     return permissions + [Line(role, "**", frozenset(("read",)), "") for role in readers]
 
 
+def _roles(cell: str) -> frozenset[Role]:
+    """Return the roles of a list, or of "all" or "all but" a list."""
+    named = frozenset(Role(name) for name in cell.replace(",", "").split() if name not in ("all", "but"))
+    return frozenset(Role) - named if cell.startswith("all") else named
+
+
 def calls() -> dict[str, frozenset[Role]]:
     """Return the roles that may make each call, by the call's name."""
-    [(head, *rows)] = [table for table in _tables() if table and table[0][0] == "calls"]
-    roles = [Role(name) for name in head[1:]]
-    return {
-        call.partition(" ")[0]: frozenset(
-            role for role, cell in zip(roles, cells, strict=True) if cell == "yes"
-        )
-        for named, *cells in rows
-        for call in named.split(", ")
-    }
+    [(_head, *rows)] = [table for table in _tables() if table and table[0] == ["calls", "roles"]]
+    return {call.partition(" ")[0]: _roles(roles) for named, roles in rows for call in named.split(", ")}
