@@ -65,7 +65,7 @@ def test_the_tables_of_sql_are_those_of_the_code() -> None:
 
 def test_the_statements_can_be_run() -> None:
     statements = re.findall(r'^synod sql (?:--json )?"(.+)"$', section("SQL"), re.M)
-    assert len(statements) == 4
+    assert len(statements) == 2
     for statement in statements:
         query(ClusterState(), statement)
 
