@@ -249,9 +249,8 @@ def _rows(command: click.Command) -> Iterator[Row]:
                 default = f"`{(option.opts if option.default else option.secondary_opts)[0]}`"
             elif option.show_default is True and option.default != "":
                 default = _shown(option.default[0] if isinstance(option.default, list) else option.default)
-            is_repeatable = "repeatable" in text.lower()
             text = re.sub(r"[;.] [Rr]epeatable\.$", ".", _line(text))
-            yield f"`{names}{value}`{'…' if is_repeatable else ''}", default, text
+            yield f"`{names}{value}`{'…' if option.multiple else ''}", default, text
 
 
 def _shown(value: Any) -> str:
