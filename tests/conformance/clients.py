@@ -7,6 +7,7 @@ With ``--client-table PAGE``, a run that reaches every test also writes the tabl
 from __future__ import annotations
 
 import json
+import string
 import subprocess
 import sys
 from collections import defaultdict
@@ -41,7 +42,7 @@ def version_of(name: str) -> str:
         return subprocess.run(asked, capture_output=True, text=True, check=False).stdout or "not installed"
     own = Path(f"{CONDA}-{'web' if name in OF_WEB else name}")
     installed = own if own.exists() else CONDA
-    package = name.removesuffix("2") if own.exists() else name  # traefik2
+    package = name.rstrip(string.digits) if own.exists() else name  # traefik2, patroni4
     for file in (*installed.glob(f"conda-meta/{package}-[0-9]*.json"), NODE_MODULES / name / "package.json"):
         if file.exists():
             return json.loads(file.read_text())["version"]
@@ -53,7 +54,7 @@ def version_of(name: str) -> str:
             for it in each.glob("lib/*/site-packages")
         ),
     ]
-    return next((found.version for found in metadata.distributions(name=name, path=path)), "not installed")
+    return next((found.version for found in metadata.distributions(name=package, path=path)), "not installed")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

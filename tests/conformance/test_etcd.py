@@ -3,81 +3,23 @@
 from __future__ import annotations
 
 import json
-import os
-import pwd
 import secrets
-import shutil
 import signal
 import subprocess
-import tempfile
-from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
+from contextlib import ExitStack
 
 import dns.exception
 import dns.message
 import dns.query
-import httpx
-import psutil
 import pytest
 
 from journal import sync
 from journal.rpc.server.edge import EdgeLimits
-from synod.local import LocalCluster
+from journal.security.credentials import OWN, TRUSTED
 from synod.local.state import free_ports
 from tests.conformance.clients import program
-from tests.support.waiting import DEADLINE_S, until
-
-FAILED = (subprocess.CalledProcessError,)
-
-
-class Stage:
-    def __init__(self, cluster, folder):
-        self.cluster, self.folder = cluster, folder
-        self.urls = [f"http://{endpoint}" for endpoint in cluster.endpoints]
-        self.variables = {"PATH": os.environ["PATH"], "HOME": str(folder), "LC_ALL": "C.UTF-8"}
-        self.etcdctl = ("etcdctl", f"--endpoints={','.join(cluster.endpoints)}")
-
-    def run(self, *command, **options):
-        options = {"env": self.variables, "cwd": self.folder, "timeout": DEADLINE_S, **options}
-        return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, **options).stdout
-
-    @contextmanager
-    def running(self, *command, **options):
-        options = {"env": self.variables, "cwd": self.folder, **options}
-        with subprocess.Popen(command, text=True, **options) as process:
-            try:
-                yield process
-            finally:
-                kill_tree(process)
-
-    def kill_leader(self):
-        """Return its number, once another node leads."""
-        leader = until(self.cluster.leader)
-        self.cluster.kill_node(leader)
-        until(lambda: self.cluster.leader() not in (None, leader))
-        return leader
-
-    def revision(self):
-        with sync.connect(self.cluster.endpoints) as journal:
-            return journal.revision()
-
-
-def kill_tree(process):
-    if process.poll() is None:
-        for each in [parent := psutil.Process(process.pid), *parent.children(recursive=True)]:
-            with suppress(psutil.NoSuchProcess):
-                each.kill()
-
-
-@pytest.fixture
-def stage(tmp_path):
-    cluster = LocalCluster.create(tmp_path / "cluster", nodes=3, tls="local")
-    try:
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
-        yield Stage(cluster, tmp_path)
-    finally:
-        cluster.kill_all()
+from tests.conformance.stage import FAILED
+from tests.support.waiting import until
 
 
 @pytest.mark.client("etcd-client")
@@ -223,6 +165,37 @@ def test_kube_apiserver_keeps_its_objects_and_watches(stage):
         assert any('fallback="false"' in line and 'success="true"' in line for line in reads), reads
 
 
+@pytest.mark.client("kubernetes-server")
+def test_kubeadm_accepts_the_nodes_as_an_external_etcd(stage):
+    """This machine is no Kubernetes node, so other checks fail. All failures are made warnings."""
+    identity = stage.cluster.folder / "identity/operator"
+    etcd = {
+        "caFile": str(identity / TRUSTED),
+        "certFile": str(identity / OWN),
+        "keyFile": str(identity / OWN),
+    }
+    etcd["endpoints"] = [f"https://{endpoint}" for endpoint in stage.cluster.endpoints]
+    kubeadm = program("kubeadm", "kubernetes-server")
+    parts = {
+        "InitConfiguration": {
+            "localAPIEndpoint": {"advertiseAddress": "192.0.2.1"},
+            "nodeRegistration": {"name": "localhost", "criSocket": f"unix://{stage.folder}/absent.sock"},
+        },
+        "ClusterConfiguration": {
+            "kubernetesVersion": stage.run(kubeadm, "version", "-o", "short").strip(),
+            "etcd": {"external": etcd},
+        },
+    }
+    documents = ({"apiVersion": "kubeadm.k8s.io/v1beta4", "kind": kind, **parts[kind]} for kind in parts)
+    (stage.folder / "kubeadm.yaml").write_text("\n---\n".join(map(json.dumps, documents)))
+    options = ("--config=kubeadm.yaml", "--dry-run", "--ignore-preflight-errors=all", "-v=1")
+    # Without a PATH it calls neither systemctl nor modprobe.
+    variables = {"KUBEADM_INIT_DRYRUN_DIR": str(stage.folder)}
+    log = stage.run(kubeadm, "init", "phase", "preflight", *options, env=variables, stderr=subprocess.STDOUT)
+    assert "validating the external etcd version" in log
+    assert "ExternalEtcd" not in log, log
+
+
 @pytest.mark.client("coredns")
 def test_coredns_answers_from_keys(stage):
     [port] = free_ports(1)
@@ -239,82 +212,3 @@ def test_coredns_answers_from_keys(stage):
         stage.kill_leader()
         stage.run(*stage.etcdctl, "put", "/skydns/test/web/2", '{"host":"127.0.0.8"}')
         until(lambda: addresses() == {"127.0.0.7", "127.0.0.8"}, ignoring=(dns.exception.Timeout,))
-
-
-@pytest.mark.client("patroni")
-def test_patroni_fails_postgresql_over(stage):
-    programs = max(Path("/usr/lib/postgresql").glob("*/bin"))
-    user = pwd.getpwnam("postgres")  # PostgreSQL refuses to run as root
-    ports = free_ports(4)
-    members = {"one": ports[:2], "two": ports[2:]}
-
-    def start(name):
-        api, database = (f"127.0.0.1:{port}" for port in members[name])
-        config = {
-            "scope": "shop",
-            "name": name,
-            "restapi": {"listen": api, "connect_address": api},
-            "etcd3": {"hosts": stage.cluster.endpoints},
-            "bootstrap": {
-                "dcs": {"ttl": 20, "loop_wait": 2, "retry_timeout": 9},
-                "initdb": ["no-sync", {"auth": "trust"}],
-            },
-            "postgresql": {
-                "listen": database,
-                "connect_address": database,
-                "bin_dir": str(programs),
-                "data_dir": str(home / name),
-                "pgpass": str(home / f"{name}.pgpass"),
-                "authentication": {
-                    "superuser": {"username": "postgres"},
-                    "replication": {"username": "postgres"},
-                },
-                "parameters": {"unix_socket_directories": str(home)},
-                "basebackup": {"checkpoint": "fast"},
-            },
-            "watchdog": {"mode": "off"},
-        }
-        (home / f"{name}.yaml").write_text(json.dumps(config))
-        options = {"user": user.pw_uid, "group": user.pw_gid, "cwd": home, "env": {"PATH": "/usr/bin:/bin"}}
-        stack.callback(stop_database, name)
-        return stack.enter_context(stage.running("/usr/bin/patroni", f"{name}.yaml", **options))
-
-    def stop_database(name):
-        """Patroni starts it as a daemon."""
-        stop = [programs / "pg_ctl", "stop", "-m", "immediate", "-D", home / name]
-        subprocess.run(stop, user=user.pw_uid, cwd=home, check=False)
-
-    def has_role(name, role):
-        with suppress(httpx.TransportError):
-            return (
-                httpx.get(f"http://127.0.0.1:{members[name][0]}/{role}", trust_env=False).status_code == 200
-            )
-
-    def sql(name, statement):
-        where = ("-h", "127.0.0.1", "-p", str(members[name][1]), "-U", "postgres")
-        return stage.run(programs / "psql", *where, "-XAtqc", statement).split()
-
-    with ExitStack() as stack:
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        shutil.chown(home, user.pw_uid)
-        one = start("one")
-        until(lambda: has_role("one", "primary"))
-        start("two")
-        until(lambda: has_role("two", "replica"))
-        sql("one", "create table orders as select 1 as n")
-
-        with sync.connect(stage.cluster.endpoints) as journal:
-            lock = journal.get(b"etcd//service/shop/leader")
-            stage.kill_leader()
-            sql("one", "insert into orders values (2)")
-            # Patroni reports its position in the log only while it holds the lock.
-            killed_at = journal.revision()
-            until(lambda: journal.get(b"etcd//service/shop/status").mod > killed_at)
-            assert journal.get(b"etcd//service/shop/leader") == lock
-        until(lambda: sql("two", "select n from orders") == ["1", "2"], ignoring=FAILED)
-
-        kill_tree(one)
-        stop_database("one")
-        until(lambda: has_role("two", "primary"))
-        until(lambda: sql("two", "insert into orders values (3) returning n"), ignoring=FAILED)
-        assert sql("two", "select n from orders") == ["1", "2", "3"]

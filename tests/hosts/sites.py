@@ -88,12 +88,7 @@ class SiteWithPast(NewSite):
         m5, m1, m3 = self.founders
         backup = m5.ok("synod machine backup").out.split()[-1]
         m5.ok("synod put after backup")
-        m3.ok(manual("systemctl stop", RECOVERY))
-        assert (m1.interrupt(), m5.interrupt()) == (0, 0)
-        m5.said(m5.start(manual("synod machine restore FILE", RECOVERY, it=backup)))
-        m1.said(m1.start(follow := manual("synod machine restore  ", RECOVERY)))
-        m3.ok(follow)
-        await_health(m1)
+        restore(m5, m1, m3, backup)
         assert m1.run("synod get after").code == 1
 
     def _compact(self):
@@ -118,6 +113,15 @@ def create(first, second, third):
     second.said(second.start(join := manual("synod join", it=token)))
     third.ok(join)
     second.ok("synod status --wait")
+
+
+def restore(first, second, third, backup):
+    third.ok(manual("systemctl stop", RECOVERY))
+    assert (second.interrupt(), first.interrupt()) == (0, 0)
+    first.said(first.start(manual("synod machine restore FILE", RECOVERY, it=backup)))
+    second.said(second.start(follow := manual("synod machine restore  ", RECOVERY)))
+    third.ok(follow)
+    await_health(second)
 
 
 def await_health(host):
