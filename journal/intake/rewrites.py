@@ -39,7 +39,7 @@ from journal.space.record import MODIFIED, VERSION
 from journal.space.spans import Row
 from journal.space.work import OPERATION, Steps
 
-TOMBSTONES_MIN: Final = 256
+TOMBSTONES_MIN: Final = 64
 """An offer is rewritten if the fold would visit this many tombstones for it."""
 MARKERS_PER_TOMBSTONE: Final = 16
 """Passing this many of LevelDB's deletion markers, which compacted keys leave, costs as much as one."""
@@ -201,7 +201,7 @@ def _has_tombstones(ranges: Ranges, space: Space, count: int) -> Steps[bool]:
 
 def _check_ranges(at: int, ranges: Ranges, space: Space) -> Steps[bool | Rejected]:
     """Return the result for a ``RangeCheck``, but maybe overlook the changes after the first step."""
-    # The scan cannot skip the tombstones around a later deletion, so first ask both indexes for a change.
+    # A recent change is found without a scan.
     recent = (0, "", space.conditions.recent_floor, (), ranges, (), ())
     if (rejected := space.doomed(recent)) is not None:
         return rejected
@@ -211,9 +211,6 @@ def _check_ranges(at: int, ranges: Ranges, space: Space) -> Steps[bool | Rejecte
         keys_left = FOLD_SCAN_RECORDS_MAX
         for start, end, is_checked in checked.parts(*bounds):
             position = None if is_checked else start
-            deleted = None if is_checked else versions.live.deleted_after(at, start, end)
-            if deleted is not None and (modified := versions.current(deleted)[MODIFIED]) > at:
-                return Rejected(Reason.RANGE, f"ranges[{index}]", deleted, modified)
             while position is not None:
                 if keys_left <= 0 or tombstones_left <= 0 or at < space.compacted:
                     return False

@@ -230,7 +230,7 @@ class Space:
         indexed = self.versions.live.restore(reader, state)
         unindexed = self._recent.restore(reader.iterate(RECENT, family_end(RECENT)), self.compacted, indexed)
         self.versions.catch_up_index(sorted(unindexed))
-        self.versions.live.copies.compacted(self.compacted)
+        self.versions.live.compacted(self.compacted)
         self.slots.restore()
 
     # -- the fold -----------------------------------------------------------------
@@ -291,7 +291,7 @@ class Space:
         elif kind == KIND_COMPACTION:
             self.compacted = max(self.compacted, min(unpack_compaction(entry), before))
             self._recent.free_up_to(self.compacted)
-            self.versions.live.copies.compacted(self.compacted)
+            self.versions.live.compacted(self.compacted)
         elif kind == KIND_MEMBERSHIP:
             copies = (number_key(MEMBERSHIP, slot), number_key(MEMBERSHIP_COPY, slot))
             writes.extend((key, with_checksum(key, entry[1:])) for key in copies)

@@ -4,7 +4,7 @@ An iterator pays for every key that was deleted in its range: for the tombstone 
 and then for LevelDB's deletion marker. So where deletions are common, a *span* of the key space lists its
 live keys (``spans``), and reads find those in the cache, or in a copy of the span (``copies``). Elsewhere
 nothing is listed: creating a key costs the index nothing, and reads iterate. A read of the recent past adds
-the keys that changed since (``recent``).
+the keys that changed since (``recent``); one of an older revision iterates the ranges with later tombstones.
 
 The index is derived and local to a node. It is in no snapshot, and no result depends on it.
 
@@ -57,6 +57,8 @@ REINDEX_ROWS_PER_DELETION: Final = 4
 """A slot reindexes this many records for each key that it deletes, to keep up with any load."""
 WEIGHTS_MAX: Final = 65_536
 """The large deleted values that are remembered until their spans are reindexed."""
+PART_SPANS: Final = 32
+"""The spans without live keys that one part of a read may pass."""
 SORTED_TOGETHER: Final = 16 * ROWS_TOGETHER
 """Changed keys that one step of a fold sorts into created, deleted and overwritten ones."""
 
@@ -107,38 +109,34 @@ class LiveKeys:
         if not self._listed_spans:
             return None, None
         first = bisect_right(self._starts, start) - 1
-        knows_deletions = since >= self._recent.floor
+        is_listed, knows_deletions = self._spans[first].keys is not None, since >= self._recent.floor
         keys: list[bytes] = []
-        has_deletions, is_listed = False, None
+        deleted: list[bytes] = []
+        has_deletions = False
         following: bytes | None = None
-        for span in self._spans[first : first + 2 + 2 * keys_max // spans.SPAN_KEYS]:
-            listed = span.keys if knows_deletions or not span.dead_after(since, start, end) else None
-            if is_listed is None:
-                is_listed = listed is not None
-            if is_listed != (listed is not None) or len(keys) > keys_max:
+        for span in self._spans[first : first + PART_SPANS + 2 * keys_max // spans.SPAN_KEYS]:
+            if is_listed != (span.keys is not None) or len(keys) + len(deleted) > keys_max:
                 break
-            if listed is not None:
-                keys += between(listed, start, end, keys_max + 1 - len(keys))
-                has_deletions = has_deletions or span.deleted_at > since
             following = span.end if span.end and (not end or span.end < end) else None
-            if following is None:
+            low, iterated = max(start, span.start), None
+            if span.deleted_at > since and knows_deletions:
+                has_deletions = True
+            elif span.deleted_at > since:
+                iterated = _collect_deleted(span, since, low, following or end, deleted, keys_max)
+            if iterated and iterated[0] == start:
+                return None, iterated[1] if not end or iterated[1] < end else None
+            if span.keys:
+                keys += between(span.keys, start, iterated[0] if iterated else end, keys_max + 1)
+            if iterated or following is None:
+                following = iterated[0] if iterated else None
                 break
         if not is_listed:
             return None, following
-        if has_deletions and knows_deletions:
-            others = self._recent.keys_after(since, start, following or end, keys_max + 1)
-            others += between(self._folding, start, following or end, keys_max + 1)
-            keys = sorted({*keys, *others}) if others else keys
+        if has_deletions:
+            deleted = self._recent.keys_after(since, start, following or end, keys_max + 1)
+            deleted += between(self._folding, start, following or end, keys_max + 1)
+        keys = sorted({*keys, *deleted}) if deleted else keys
         return (keys[:keys_max], keys[keys_max]) if len(keys) > keys_max else (keys, following)
-
-    def deleted_after(self, since: int, start: bytes, end: bytes) -> bytes | None:
-        """Return a key of the range that was deleted after revision ``since``, if the index names one."""
-        last = bisect_left(self._starts, end) if end else None
-        for span in self._spans[bisect_right(self._starts, start) - 1 : last]:
-            for _first, _last, _revision, key in span.dead_after(since, start, end):
-                if start <= key and (not end or key < end):
-                    return key
-        return None
 
     def deletions_between(self, first: bytes, last: bytes) -> int:
         """Return an estimate of the deletions that an iterator passes from one key to another."""
@@ -150,17 +148,16 @@ class LiveKeys:
         reader must iterate to find the tombstones after revision ``since``.
 
         Only the index knows of them, since an iterator passes LevelDB's markers without reporting them. A
-        span's deletions are shared among its dead ranges of several keys, and those that lie wholly in the
-        range count. Otherwise every small range would be blamed for the deletions of its neighbors.
+        span's deletions are shared among its ranges of tombstones, and those count that lie wholly in the
+        range and are iterated. Otherwise every small range would be blamed for its neighbors' deletions.
         """
         if since >= self._recent.floor:
             return 0
         count, last = 0, bisect_left(self._starts, end) if end else None
         for span in self._spans[bisect_right(self._starts, start) - 1 : last]:
-            if span.dead_after(since, start, end):
-                wide = [(low, high) for low, high, _revision, _key in span.dead_ranges if low < high]
-                inside = sum([start <= low and (not end or high < end) for low, high in wide])
-                count += span.dead * inside // max(1, len(wide))
+            ranges = span.tombstones_after(since, start, end)
+            inside = sum([start <= low < high and (not end or high < end) for low, high, *_rest in ranges])
+            count += span.dead * inside // max(1, len(span.tombstones))
         return count
 
     def span_of(self, key: bytes) -> Span:
@@ -214,6 +211,17 @@ class LiveKeys:
             self._changes += keys + entry_bytes // REPLAY_KEY_BYTES
         return self.writes(revision)
 
+    def compacted(self, revision: int) -> None:
+        """Forget the tombstones up to ``revision``, and join the spans that were split for them."""
+        self.copies.compacted(revision)
+        # A short list does no harm. Leaving those keeps this cheap where spans are many.
+        crowded = [span for span in self._spans if len(span.tombstones) > 4 * spans.GAPS_KEPT]
+        for span in crowded:
+            span.compact(revision)
+        for span in crowded:
+            index = bisect_right(self._starts, span.start) - 1
+            self._reshape(index, [self._spans[index]])
+
     def _update(
         self, keys: list[bytes], records: dict[bytes, Stored], weights: dict[bytes, int], before: int
     ) -> None:
@@ -235,7 +243,7 @@ class LiveKeys:
             if span.keys is None:
                 if span.needs_reindex:
                     self._to_reindex[span] = None
-            elif not spans.SPAN_KEYS // 2 < len(span.keys) <= 2 * spans.SPAN_KEYS:
+            elif len(span.keys) <= spans.SPAN_KEYS // 2 or span.is_too_large:
                 self._reshape(index, spans.divided(span, may_list=self._listed_bytes < LISTED_BYTES_MAX))
 
     def _note_change(self, span: Span, before: int) -> None:
@@ -401,3 +409,21 @@ class LiveKeys:
                 self._due[key] = self._due[spans.sentinel_key(key[2:])] = None
         self._due.update([spans.sentinel(spans.LAST_SENTINEL)])
         self._replace(0, len(self._spans), [spans.unindexed(b"", b"")])
+
+
+def _collect_deleted(
+    span: Span, since: int, start: bytes, end: bytes, deleted: list[bytes], keys_max: int
+) -> tuple[bytes, bytes] | None:
+    """Add to ``deleted`` the keys of a range of ``span`` that may have a tombstone after ``since``, until it
+    has over ``keys_max``, or until a part must be iterated to find them. Return that part's start and end.
+
+    The part excludes the last key of its dead range, which is looked up next. An iterator stops at that
+    record, and would otherwise run on over the markers behind it.
+    """
+    for first, last, _newest, _count in span.tombstones_after(since, start, end):
+        if (low := max(first, start)) < last:
+            return low, last
+        deleted.append(last)
+        if len(deleted) > keys_max:
+            break
+    return None

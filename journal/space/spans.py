@@ -2,7 +2,8 @@
 
 A span is *listed* or *unlisted*. An unlisted one is read with a storage iterator, and only counts its
 deletions. After too many it is *reindexed*: read once, and split into pieces. A piece with many deleted keys
-becomes listed: it holds its live keys, so that reading it needs no iterator.
+becomes listed: it holds its live keys, so that reading it needs no iterator. It also knows where its
+tombstones are (``dead_ranges``), so that a read of the past iterates only those that it needs.
 """
 
 from __future__ import annotations
@@ -11,19 +12,20 @@ from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field
-from heapq import nlargest
 from itertools import pairwise
-from operator import itemgetter
 from typing import Final, NamedTuple
 
 import msgpack
 
 from journal.errors import RecordDamaged
 from journal.limits import KEY_BYTES_MAX
+from journal.space import dead_ranges
+from journal.space.dead_ranges import DeadRange
 from journal.space.range_set import between
 from journal.space.record import HEAD, MODIFIED, ORDINAL, VERSION, Stored
 from journal.storage import Reader
 from journal.storage.records import CURRENT, SPANS, verify_checksum, with_checksum
+from journal.storage.state import read_state
 from journal.util.lazy import dataclass
 
 SPAN_KEYS: Final = 256
@@ -34,20 +36,22 @@ They differ, so that a span that stays unlisted is not reindexed again at the ne
 DELETION_BYTES: Final = 512
 """This many bytes of a deleted value count as one more deletion. An iterator passes the value too, until
 LevelDB merges it with its tombstone."""
-DEAD_RANGES_MAX: Final = 8
-"""The ranges to which a listed span's record of deleted keys is reduced, once it has four times as many."""
+GAPS_KEPT: Final = 7
+"""The gaps that a span keeps between its dead ranges. Four times as many ranges may wait to be merged."""
+DELETIONS_PER_GAP: Final = 512
+"""The ranges of tombstones keep one more gap for this many deletions, since a gap may hold their markers."""
+SPAN_RANGES: Final = 1_024
+"""The size of a span in ranges of tombstones. It is split at twice as many, like one with too many keys."""
 KEY_OVERHEAD_BYTES: Final = 48
 """The memory that a listed key takes in addition to its length."""
 
-FORMAT: Final = 3
+FORMAT: Final = 4
 SENTINEL_BYTES: Final = KEY_BYTES_MAX + 1
 SENTINEL_PAYLOAD: Final = HEAD.pack(0, 0, 0, 0, 1)
 """A tombstone of revision 0, which every release takes for an absent key."""
 LAST_SENTINEL: Final = CURRENT + b"\xff" * SENTINEL_BYTES
 """The storage key of the sentinel after all keys."""
 
-DeadRange = tuple[bytes, bytes, int, bytes]
-"""A range in which keys were deleted: its first and last key, and its newest tombstone's revision and key."""
 Row = tuple[bytes, Stored]
 
 
@@ -79,9 +83,13 @@ class Span:
     """If listed: its live keys, sorted."""
     deleted_at: int = 0
     """If listed: no tombstone in it is newer than this revision."""
-    dead_ranges: list[DeadRange] = field(default_factory=list)
-    """If listed: where its deleted keys were, sorted. Keys created elsewhere need not stay listed."""
+    used: list[DeadRange] = field(default_factory=list)
+    """If listed: roughly where keys were ever deleted, uncounted. Keys elsewhere need not stay listed."""
+    tombstones: list[DeadRange] = field(default_factory=list)
+    """If listed: the ranges that hold all its tombstones after the compaction revision."""
     copy: Copy | None = None
+    merged_to: int = 0
+    """The length of ``tombstones`` after they were last merged. Not stored."""
 
     @property
     def needs_reindex(self) -> bool:
@@ -92,42 +100,58 @@ class Span:
         """The bytes of memory that its list takes."""
         return sum(map(len, self.keys)) + KEY_OVERHEAD_BYTES * len(self.keys) if self.keys else 0
 
-    def dead_after(self, revision: int, start: bytes, end: bytes) -> list[DeadRange]:
-        """Return its dead ranges that may hold a tombstone from ``start`` to ``end`` after ``revision``."""
-        if self.deleted_at <= revision:
-            return []
-        return [dead for dead in self.dead_ranges if dead[2] > revision and _overlaps(dead, start, end)]
+    @property
+    def is_too_large(self) -> bool:
+        return len(self.keys or ()) > 2 * SPAN_KEYS or self.merged_to > 2 * SPAN_RANGES
+
+    def tombstones_after(self, revision: int, start: bytes, end: bytes) -> Iterator[DeadRange]:
+        """Yield its ranges that may hold a tombstone from ``start`` up to ``end`` after ``revision``."""
+        ranges = dead_ranges.overlapping(self.tombstones, start, end) if self.deleted_at > revision else []
+        return (dead for dead in ranges if dead[2] > revision)
 
     def update(self, rows: Sequence[Row]) -> int:
         """Note the current records of some of its keys; return the change of ``size``. For a listed span,
         noting a record twice is harmless."""
-        keys, dead_ranges, growth = self.keys, self.dead_ranges, 0
+        keys, growth = self.keys, 0
         self.dead += sum([follows_deletion(record) for _key, record in rows])
         if keys is None:
             return 0
         for key, record in rows:
             index = bisect_left(keys, key)
             is_listed = index < len(keys) and keys[index] == key
-            deleted_at = 0 if record[VERSION] else record[MODIFIED]
             if record[VERSION]:
                 if not is_listed:
                     keys.insert(index, key)
                     growth += len(key) + KEY_OVERHEAD_BYTES
-                if not follows_deletion(record):
-                    continue
-            else:
-                if is_listed:
-                    del keys[index]
-                    growth -= len(key) + KEY_OVERHEAD_BYTES
-                if deleted_at > self.deleted_at:
-                    self.deleted_at = deleted_at
-            index = bisect_left(dead_ranges, (key + b"\0",))
-            if not index or dead_ranges[index - 1][1] < key:
-                dead_ranges.insert(index, (key, key, deleted_at, key))
-            elif (dead := dead_ranges[index - 1])[2] < deleted_at:
-                dead_ranges[index - 1] = dead[0], dead[1], deleted_at, key
-        self.dead_ranges = _reduced(dead_ranges)
+            elif is_listed:
+                del keys[index]
+                growth -= len(key) + KEY_OVERHEAD_BYTES
+        self.note_deletions(rows)
         return growth
+
+    def note_deletions(self, rows: Sequence[Row]) -> None:
+        """Add the deleted keys among ``rows`` to its dead ranges."""
+        for key, record in rows:
+            if follows_deletion(record):
+                dead_ranges.add(self.used, key, 0, 0)
+            if not record[VERSION] and record[MODIFIED]:
+                dead_ranges.add(self.tombstones, key, record[MODIFIED], 1)
+                self.deleted_at = max(self.deleted_at, record[MODIFIED])
+        self.merge_ranges()
+
+    def merge_ranges(self) -> None:
+        """Merge its dead ranges, if they have become many."""
+        if len(self.used) > 4 * GAPS_KEPT:
+            self.used = dead_ranges.merged(self.used, GAPS_KEPT)
+        if len(self.tombstones) > max(4 * GAPS_KEPT, 2 * self.merged_to):
+            gaps = GAPS_KEPT + min(SPAN_RANGES, self.dead // DELETIONS_PER_GAP)
+            self.tombstones = dead_ranges.merged(self.tombstones, gaps)
+            self.merged_to = len(self.tombstones)
+
+    def compact(self, revision: int) -> None:
+        """Forget the ranges whose tombstones are all compacted at ``revision``."""
+        self.tombstones = [dead for dead in self.tombstones if dead[2] > revision]
+        self.merged_to = min(self.merged_to, len(self.tombstones))
 
 
 def follows_deletion(record: Stored) -> bool:
@@ -148,7 +172,7 @@ def reindexed(
     ``weights``: for some keys, the further deletions that their large deleted values count as.
     ``memory_used``: the share of the memory for listed keys that is taken. Its second half is kept for
     pieces with more deletions than keys, which gain most."""
-    cuts = _cuts([key for key, _record in rows], span.start, end)
+    cuts = _cuts([key for key, _record in rows], span.start, end, SPAN_KEYS)
     # The count also has what ``rows`` cannot show: keys that were deleted repeatedly, or are compacted.
     counted = span.dead if len(cuts) == 1 and end == span.end else 0
     pieces = []
@@ -161,26 +185,28 @@ def reindexed(
         elif keys and (memory_used >= 1 or (memory_used >= 1 / 2 and dead <= len(keys))):
             pieces.append(Span(low, high, len(keys)))  # further deletions cause another attempt
         else:
-            deleted_at = max([record[MODIFIED] for _key, record in tombstones], default=0)
-            dead_ranges = _reduced([(key, key, record[MODIFIED], key) for key, record in tombstones])
-            pieces.append(Span(low, high, 0, dead, keys, deleted_at, dead_ranges))
+            pieces.append(Span(low, high, 0, dead, keys))
+            pieces[-1].note_deletions(tombstones)
     return pieces
 
 
 def divided(span: Span, *, may_list: bool) -> list[Span]:
     """Split a listed span if it has grown too large. The pieces without deletions become unlisted."""
-    keys = span.keys
-    if keys is None or len(keys) <= 2 * SPAN_KEYS:
+    if span.keys is None or not span.is_too_large:
         return [span]
+    if len(span.keys) > 2 * SPAN_KEYS:
+        cuts = _cuts(span.keys, span.start, span.end, SPAN_KEYS)
+    else:  # the pieces need no more memory than the span
+        cuts, may_list = _cuts([dead[0] for dead in span.tombstones], span.start, span.end, SPAN_RANGES), True
     pieces = []
-    for low, high, part in _cuts(keys, span.start, span.end):
-        dead_ranges = [dead for dead in span.dead_ranges if _overlaps(dead, low, high)]
-        if dead_ranges and may_list:
-            pieces.append(
-                Span(low, high, keys=keys[part], deleted_at=span.deleted_at, dead_ranges=dead_ranges)
-            )
+    for low, high, _part in cuts:
+        keys, used = between(span.keys, low, high), dead_ranges.clipped(span.used, low, high)
+        if used and may_list:
+            tombstones = dead_ranges.clipped(span.tombstones, low, high)
+            deleted_at = max([dead[2] for dead in tombstones], default=0)
+            pieces.append(Span(low, high, 0, 0, keys, deleted_at, used, tombstones))
         else:
-            pieces.append(Span(low, high, len(keys[part])))
+            pieces.append(Span(low, high, len(keys)))
     listed = [piece for piece in pieces if piece.keys is not None]
     for piece in listed:  # shares, because ``joined`` adds them up again
         piece.dead = span.dead // len(listed)
@@ -192,7 +218,12 @@ def joined(spans: Sequence[Span]) -> list[Span]:
     result = [spans[0]]
     for span in spans[1:]:
         last = result[-1]
-        if last.keys is None or span.keys is None or len(last.keys) + len(span.keys) > SPAN_KEYS:
+        if (
+            last.keys is None
+            or span.keys is None
+            or len(last.keys) + len(span.keys) > SPAN_KEYS
+            or len(last.tombstones) + len(span.tombstones) > SPAN_RANGES
+        ):
             result.append(span)
             continue
         result[-1] = Span(
@@ -201,42 +232,19 @@ def joined(spans: Sequence[Span]) -> list[Span]:
             dead=last.dead + span.dead,
             keys=last.keys + span.keys,
             deleted_at=max(last.deleted_at, span.deleted_at),
-            dead_ranges=_reduced(sorted({*last.dead_ranges, *span.dead_ranges})),
+            used=last.used + span.used,
+            tombstones=last.tombstones + span.tombstones,
+            merged_to=max(last.merged_to, span.merged_to),
         )
+        result[-1].merge_ranges()
     return result
 
 
-def _cuts(keys: list[bytes], start: bytes, end: bytes) -> list[tuple[bytes, bytes, slice]]:
-    """Cut a range into (start, end, its part of ``keys``), with about ``SPAN_KEYS`` of the keys in each."""
-    inner = range(SPAN_KEYS, len(keys) - SPAN_KEYS // 2, SPAN_KEYS)
+def _cuts(keys: list[bytes], start: bytes, end: bytes, size: int) -> list[tuple[bytes, bytes, slice]]:
+    """Cut a range into (start, end, its part of ``keys``), with about ``size`` of the keys in each."""
+    inner = range(size, len(keys) - size // 2, size)
     bounds = [(start, 0), *((keys[index], index) for index in inner), (end, len(keys))]
     return [(low, high, slice(first, last)) for (low, first), (high, last) in pairwise(bounds)]
-
-
-def _overlaps(dead: DeadRange, start: bytes, end: bytes) -> bool:
-    return dead[1] >= start and (not end or dead[0] < end)
-
-
-def _reduced(dead_ranges: list[DeadRange]) -> list[DeadRange]:
-    """If there are too many ranges, return a few that cover them all, with the widest gaps between."""
-    if len(dead_ranges) <= 4 * DEAD_RANGES_MAX:
-        return dead_ranges
-    gaps: list[tuple[int, int, bytes]] = []  # width, the index of the range after it, the key before it
-    reached = dead_ranges[0][1]
-    for index, (first, last, _revision, _key) in enumerate(dead_ranges):
-        if first > reached:
-            gaps.append((_position(first) - _position(reached), index, reached))
-        if last > reached:
-            reached = last
-    ends = [*sorted(gap[1:] for gap in nlargest(DEAD_RANGES_MAX - 1, gaps)), (len(dead_ranges), reached)]
-    return [
-        (dead_ranges[low][0], last, *max(dead_ranges[low:high], key=itemgetter(2))[2:])
-        for (low, _last), (high, last) in pairwise([(0, b""), *ends])
-    ]
-
-
-def _position(key: bytes) -> int:
-    return int.from_bytes(key[:64].ljust(64, b"\0"))
 
 
 # -- records ----------------------------------------------------------------------------------
@@ -275,19 +283,21 @@ def span_key(start: bytes) -> bytes:
 def pack_span(span: Span) -> bytes:
     copy = span.copy
     copied = copy and (copy.revision, copy.size, copy.firsts, sorted(copy.outdated), copy.intact_at)
-    fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.dead_ranges, copied
+    fields = span.end, span.live, span.dead, span.keys, span.deleted_at, span.used, span.tombstones, copied
     return with_checksum(span_key(span.start), msgpack.packb(fields))
 
 
 def unpack_span(key: bytes, raw: bytes) -> Span:
     """Decode a span's record. Raises ``RecordDamaged``."""
     try:
-        end, live, dead, keys, deleted_at, dead_ranges, copy = msgpack.unpackb(verify_checksum(key, raw))
-        dead_ranges = [(first, last, revision, newest) for first, last, revision, newest in dead_ranges]
+        end, live, dead, keys, deleted_at, *lists, copy = msgpack.unpackb(verify_checksum(key, raw))
+        used, tombstones = (
+            [(first, last, newest, count) for first, last, newest, count in ranges] for ranges in lists
+        )
         if copy is not None:
             revision, size, firsts, outdated, intact_at = copy
             copy = Copy(revision, size, firsts, set(outdated), intact_at)
-        return Span(key[2:], end, live, dead, keys, deleted_at, dead_ranges, copy)
+        return Span(key[2:], end, live, dead, keys, deleted_at, used, tombstones, copy)
     except (ValueError, TypeError) as error:
         raise RecordDamaged(key, f"it does not decode: {error}") from error
 
@@ -311,7 +321,7 @@ class StoredIndex:
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
-        self._checkpoint = 0
+        self._checkpoint = self._compacted = 0
         self._span: Span | None = None
 
     def errors(self, key: bytes, record: Stored) -> Iterator[RecordDamaged]:
@@ -326,8 +336,8 @@ class StoredIndex:
             yield RecordDamaged(span_key(span.start), f"it does not list the live key {key!r}")
         elif (
             not version
-            and 0 < modified <= self._checkpoint
-            and not span.dead_after(modified - 1, key, key + b"\0")
+            and self._compacted < modified <= self._checkpoint
+            and not any(span.tombstones_after(modified - 1, key, key + b"\0"))
         ):
             yield RecordDamaged(span_key(span.start), f"it lacks the deletion of {key!r} at {modified}")
         elif (
@@ -338,8 +348,8 @@ class StoredIndex:
     def _span_of(self, key: bytes) -> Span:
         """Return the span of ``key``. A missing or damaged one hides nothing, since a start discards it."""
         with suppress(RecordDamaged):
-            if header := read_header(self._reader):
-                self._checkpoint = header.checkpoint
+            if (header := read_header(self._reader)) and (state := read_state(self._reader)):
+                self._checkpoint, self._compacted = header.checkpoint, state.compacted
                 for stored_key, raw in self._reader.iterate(
                     span_key(b""), span_key(key + b"\0"), reverse=True
                 ):

@@ -16,6 +16,7 @@ import trio
 import journal.intake.rewrites
 import journal.node.disk.maintenance
 import journal.space.copies
+import journal.space.dead_ranges
 import journal.space.live
 import journal.space.recent
 import journal.space.sessions
@@ -97,6 +98,9 @@ def _format(options: Options) -> Iterator[None]:
         (journal.space.recent, "FOLD_RECENT_BYTES_MAX", options.recent_bytes),
         # Not drawn with the options, which would change the run of every seed.
         (journal.space.spans, "SPAN_KEYS", (1, 2, 4, 16)[options.seed % 4]),
+        (journal.space.spans, "SPAN_RANGES", (1, 1_024, 3)[options.seed // 6 % 3]),
+        (journal.space.spans, "GAPS_KEPT", (0, 7, 1)[options.seed // 7 % 3]),
+        (journal.space.dead_ranges, "RANGE_DELETIONS", (2, 128, 5)[options.seed // 9 % 3]),
         (journal.intake.rewrites, "TOMBSTONES_MIN", (256, 1, 256, 3, 256, 1, 256)[options.seed % 7]),
         # So that the check of an old condition on a few keys is a long one (``intake.aside``).
         (journal.intake.rewrites, "OPERATION", 20 if options.seed % 7 in (1, 3) else OPERATION),

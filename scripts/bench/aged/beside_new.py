@@ -94,7 +94,9 @@ async def _prepared(bench: Bench) -> Side:
         await past.commit(
             journal, [Offer((Put(key, bytes(SCAN_VALUE_BYTES)),)) for key in sorted(LIVE - keys)]
         )
-        return Side(bench, await journal.revision())
+        revision = await journal.revision()
+        await past.move_on(journal)
+        return Side(bench, revision)
 
 
 async def _compact(bench: Bench) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import grpc
@@ -14,7 +15,7 @@ from journal.client import Journal
 from journal.offers import Delete, DeleteRange, Offer, prefix_range
 from journal.rpc.pb import etcd_pb2 as pb
 from scripts.bench import etcd
-from scripts.bench.aged.past import COUNTER, GATE, NAME
+from scripts.bench.aged.past import COUNTER, GATE, LARGE_QUEUE, NAME, QUEUE, SMALL_QUEUE
 from scripts.bench.bench import SCAN_KEYS
 
 LINE, ITEMS = prefix_range(NAME + b"/line/"), prefix_range(NAME + b"/item/")
@@ -60,12 +61,12 @@ async def range_condition(clients: Clients) -> None:
     await clients.journal.offer(Offer((Delete(GATE),), ranges=(LINE,), at=await clients.journal.revision()))
 
 
-async def old_range_condition(clients: Clients) -> None:
-    await clients.journal.offer(Offer((Delete(GATE),), ranges=(prefix_range(b"scan/"),), at=clients.revision))
+async def old_range_condition(prefix: bytes, clients: Clients) -> None:
+    await clients.journal.offer(Offer((Delete(GATE),), ranges=(prefix_range(prefix),), at=clients.revision))
 
 
-async def delete_range(clients: Clients) -> None:
-    await clients.journal.offer(Offer((DeleteRange(*ITEMS),)))
+async def delete_range(prefix: bytes, clients: Clients) -> None:
+    await clients.journal.offer(Offer((DeleteRange(*prefix_range(prefix)),)))
 
 
 async def status(clients: Clients) -> None:
@@ -145,8 +146,11 @@ OPERATIONS: dict[str, Operation] = {
     "scan beyond the last key": scan_beyond,
     "a replica of the recipes' keys starts": replica,
     "a range condition, after a read": range_condition,
-    "a range condition, as of the end of the past": old_range_condition,
-    "delete_range of an empty queue": delete_range,
+    f"an old range condition on {SCAN_KEYS:,} keys": partial(old_range_condition, b"scan/"),
+    "an old range condition on one of many queues": partial(old_range_condition, QUEUE % LARGE_QUEUE),
+    "an old range condition on a small queue": partial(old_range_condition, QUEUE % SMALL_QUEUE),
+    "delete_range of an empty queue": partial(delete_range, NAME + b"/item/"),
+    "delete_range of a small queue": partial(delete_range, QUEUE % SMALL_QUEUE),
     "the status of all nodes": status,
     "a lease with one key": lease,
     "etcd's API: the first key in a lock's line": etcd_first_in_line,

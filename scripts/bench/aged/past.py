@@ -8,7 +8,7 @@ from itertools import cycle, islice
 import trio
 
 from journal.client import Journal
-from journal.limits import LEASE_TTL_MS_MIN
+from journal.limits import FOLD_RECENT_BYTES_MAX, KEY_BYTES_MAX, LEASE_TTL_MS_MIN
 from journal.offers import (
     Delete,
     DeleteRange,
@@ -37,6 +37,12 @@ REUSED = (
 )
 """The keys that come back: each has been overwritten and deleted many times."""
 
+QUEUE = b"queues/%05d/"
+LARGE_QUEUES = 40
+"""Even queues below this number get many groups of keys. Every odd queue gets one."""
+LARGE_QUEUE, SMALL_QUEUE = 20, 21
+"""The queues that are measured."""
+
 GROUP_KEYS = 100
 """Keys that come and go together."""
 LEASE_KEYS = 4
@@ -50,6 +56,7 @@ def group(number: int) -> tuple[bytes, list[bytes]]:
     """Return the keys of a group, and a prefix that only they have. The ranges take turns."""
     scattered = b"%011x" % (number * 0x9E3779B97F5 % 2**44)  # as the ids of leases are
     between = b"scan/%06d-%s" % (number * 7 % SCAN_KEYS, scattered)
+    queue = number // 8 if number // 8 % 2 else number // 8 % LARGE_QUEUES
     forms = (
         (between, b"%02x"),
         (b"etcd/" + between, b"%02x"),
@@ -58,6 +65,7 @@ def group(number: int) -> tuple[bytes, list[bytes]]:
         (NAME + b"/item/%016x" % number, b"%020x"),  # the ids of items grow, so these come before later ones
         (NAME + b"/taken/%016x" % number, b"%020x"),
         (NAME + b"/size/0002-" + scattered, b"%02x"),
+        (QUEUE % queue + scattered, b"%02x"),
     )
     prefix, suffix = forms[number % len(forms)]
     return prefix, [prefix + suffix % index for index in range(GROUP_KEYS)]
@@ -83,6 +91,21 @@ async def age(bench: Bench, journal: Journal, deletions: int) -> None:
     with trio.fail_after(PATIENCE_S):
         while (await journal.status(await bench.leader_endpoint())).leases:  # noqa: ASYNC110
             await trio.sleep(POLL_S)
+
+
+async def move_on(journal: Journal) -> None:
+    """Delete a key in the queues beside the measured ones. Then make those deletions, and all before them,
+    too old for the index of recent keys, which has a limit in bytes."""
+    others = [
+        QUEUE % queue + b"8" for queue in range(LARGE_QUEUES) if queue not in (LARGE_QUEUE, SMALL_QUEUE)
+    ]
+    long_keys = [(b"long/%03d" % number).ljust(KEY_BYTES_MAX) for number in range(32)]
+    rounds = 1 + FOLD_RECENT_BYTES_MAX // (KEY_BYTES_MAX * len(long_keys))
+    await commit(journal, [Offer(tuple(Put(key, b"") for key in others))])
+    await delete(journal, others)
+    for _ in range(rounds):
+        await commit(journal, [Offer(tuple(Put(key, b"") for key in long_keys))])
+    await delete(journal, long_keys)
 
 
 async def _come_and_go(journal: Journal, number: int, value: bytes) -> None:

@@ -17,11 +17,19 @@ from journal.node.loop import CHECK_PAUSE_S
 from journal.offers import Delete, LeaseGrant, Offer, Put, Reason, Rejected, Verdict
 from journal.space.versions import Versions
 from journal.types import Revision
-from tests.journal.intake.test_rewrites import Leader, aged, delete_and_grow_old, grow_old, small_limits
+from tests.journal.intake.test_rewrites import (
+    Leader,
+    aged,
+    coarse_index,
+    delete_and_grow_old,
+    grow_old,
+    small_limits,
+)
 from tests.journal.node.cluster import running, submit
 from tests.journal.space.world import LIMITS, batch
 
-__all__ = ["small_limits"]
+__all__ = ["coarse_index", "small_limits"]
+pytestmark = pytest.mark.usefixtures("coarse_index")
 
 SMALL = Limits(entry_work_max=160)
 CONDITION = ((b"q/", b"q/m00550"),)

@@ -44,8 +44,9 @@ from journal.space.versions import Versions
 from journal.space.work import run_to_completion
 from journal.types import Ballot, NodeId, Revision, Slot
 from tests.journal.node.cluster import running, submit
-from tests.journal.space.test_live import index_all
+from tests.journal.space.test_live import compact, index_all, restart, work_of
 from tests.journal.space.world import LIMITS, World, batch, entry
+from tests.support.journal.markers import CountingStorage
 
 QUEUE = prefix_range(b"q/")
 LIVE = [b"q/a", b"q/z"]
@@ -63,11 +64,18 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(f"journal.{module}.FOLD_SCAN_RECORDS_MAX", 500)
 
 
+@pytest.fixture
+def coarse_index(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the index from telling a span's tombstones apart, as it cannot while it is being built."""
+    monkeypatch.setattr("journal.space.dead_ranges.RANGE_DELETIONS", 10**6)
+    monkeypatch.setattr("journal.space.spans.GAPS_KEPT", 0)
+
+
 class Leader:
     """A leader's admission and key space. Entries stay in flight until ``fold`` is called."""
 
-    def __init__(self, limits: Limits = LIMITS) -> None:
-        self.world = World()
+    def __init__(self, limits: Limits = LIMITS, world: World | None = None) -> None:
+        self.world = world or World()
         self.space = self.world.space
         self.admission = Admission(self.space, limits, lambda _revision: "")
         self.in_flight: list[bytes] = []
@@ -177,6 +185,41 @@ def test_rows_visited_do_not_grow_with_the_tombstones(kind: str, monkeypatch: py
     assert max(visited) < 30
 
 
+@pytest.mark.parametrize("is_compacted", [False, True], ids=["tombstones", "markers"])
+@pytest.mark.parametrize("order", ["rising", "falling", "scattered", "in a gap"])
+def test_old_condition_and_range_delete_skip_the_past_of_one_of_many_busy_queues(
+    order: str, is_compacted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def churn(queues: Sequence[int], rounds: int) -> None:
+        for _ in range(rounds):
+            name = {"falling": -next(numbers), "scattered": rng.getrandbits(24)}.get(order, next(numbers))
+            keys = [b"q/%02d/%06x" % (queue, name % 2**24) for queue in queues]
+            world.offer(Offer(tuple(Put(key, b"") for key in keys)), Offer(tuple(map(Delete, keys))))
+            world.flush()
+
+    monkeypatch.setattr("journal.space.dead_ranges.RANGE_DELETIONS", 8)
+    monkeypatch.setattr("journal.space.spans.SPAN_RANGES", 32)
+    monkeypatch.setattr("journal.space.spans.DELETIONS_PER_GAP", 16)
+    world, rng, numbers = World(storage=CountingStorage()), random.Random(1), count(1)
+    leader, queue, others = Leader(world=world), prefix_range(b"q/05/"), [*range(5), *range(6, 12)]
+    if order == "in a gap":  # between two deletions that share a range, so that it must be cut
+        monkeypatch.setattr("journal.space.spans.GAPS_KEPT", 0)
+        churn([0, 11], 1)
+    churn(range(12), 120)
+    if is_compacted:
+        compact(world)
+        churn(range(12), 3)
+    at = world.space.revision
+    churn(others, 5)
+    condition = grow_old(leader, world.space.revision)._replace(ranges=(queue,), at=at)
+    world.flush()
+    restart(world)
+    leader = Leader(world=world)
+    for offer in (condition, Offer((DeleteRange(*queue),))):
+        verdicts = leader.submit(offer)
+        assert work_of(world, leader.fold) < 100 and verdicts == [world.space.revision]
+
+
 def test_tombstones_are_counted_once_until_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rewrites, "WORTHWHILE_MAX", 1)
     leader, worthwhile = aged(), set[bytes]()
@@ -191,15 +234,16 @@ def test_tombstones_are_counted_once_until_a_compaction(monkeypatch: pytest.Monk
     assert not counted()[0]
 
 
-def compacted_but_for_one_deletion(tombstones: int, *, is_swept: bool) -> Leader:
-    """Return a leader whose fold must iterate the queue, to find a deletion after the compaction."""
+def mostly_compacted(tombstones: int, *, is_swept: bool) -> Leader:
+    """Return a leader whose fold must iterate the queue, to find the deletions after the compaction."""
     leader = aged(tombstones)
     leader.world.fold(pack_compaction(leader.space.revision))
     leader.world.flush()
     while is_swept and leader.space.is_compacting:
         leader.world.compact_step(1_000)
         leader.world.flush()
-    delete_and_grow_old(leader, b"q/m00050-")
+    for key in (b"q/m", b"q/m00050-", b"q/n"):
+        delete_and_grow_old(leader, key)
     return leader
 
 
@@ -208,17 +252,19 @@ def is_worthwhile(leader: Leader, offer: Offer) -> bool:
     return run_to_completion(rewrites.count_tombstones(raw, leader.space, set()))[0]
 
 
+@pytest.mark.usefixtures("coarse_index")
 def test_compacted_tombstones_that_are_still_stored_justify_a_rewrite() -> None:
     narrow = Offer((DeleteRange(b"q/m00030", b"q/m00060"),))
-    assert is_worthwhile(compacted_but_for_one_deletion(100, is_swept=False), narrow)
-    assert not is_worthwhile(compacted_but_for_one_deletion(100, is_swept=True), narrow)
+    assert is_worthwhile(mostly_compacted(100, is_swept=False), narrow)
+    assert not is_worthwhile(mostly_compacted(100, is_swept=True), narrow)
 
 
+@pytest.mark.usefixtures("coarse_index")
 def test_many_deletion_markers_justify_a_rewrite_only_where_the_fold_would_pass_them() -> None:
-    leader = compacted_but_for_one_deletion(600, is_swept=True)
+    leader = mostly_compacted(600, is_swept=True)
     assert is_worthwhile(leader, CLEAR) and is_worthwhile(leader, grow_old(leader, leader.space.revision))
     assert not is_worthwhile(leader, Offer((DeleteRange(b"q/m00050", b"q/m00051"),)))
-    assert not is_worthwhile(compacted_but_for_one_deletion(100, is_swept=True), CLEAR)
+    assert not is_worthwhile(mostly_compacted(100, is_swept=True), CLEAR)
     leader.world.compact(leader.space.revision)
     assert not is_worthwhile(leader, CLEAR)
     leader.decide(Offer((Put(b"q/m00050-", b""),)), Offer((Delete(b"q/m00050-"),)))
@@ -256,6 +302,7 @@ def test_old_condition_on_a_changed_range_is_rejected(
     assert leader.decide(offer) == [Rejected(Reason.RANGE, "ranges[1]", change.key, revision)]
 
 
+@pytest.mark.usefixtures("coarse_index")
 @pytest.mark.parametrize("hidden", [None, b"q/m00299-"])
 def test_leader_reads_the_tombstones_that_the_index_cannot_tell_from_a_later_one(
     hidden: bytes | None, monkeypatch: pytest.MonkeyPatch

@@ -199,7 +199,7 @@ async def test_verify_reports_a_live_key_that_the_index_does_not_list() -> None:
     storage = MemoryStorage()
     await fill(storage)
     span = Span(b"", b"", keys=[b"key0", b"key1", b"key4", b"leased"], deleted_at=41)
-    span.dead_ranges = [(b"key", b"m", 41, b"key2")]
+    span.tombstones = [(b"key", b"m", 41, 1)]
     header = Header(41, 41, needs_merge=False)
     storage.write_now([(SPANS, header.with_checksum()), (span_key(b""), pack_span(span))], sync=True)
     assert (await verified(storage)).findings == [

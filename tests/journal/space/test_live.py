@@ -23,7 +23,7 @@ from journal.offers import (
 )
 from journal.repair.scrub import Scrub
 from journal.snapshots.records import walk
-from journal.space import Space, copies, live, spans
+from journal.space import Space, copies, dead_ranges, live, spans
 from journal.space.live import LiveKeys
 from journal.space.record import ABSENT, VERSION
 from journal.storage import Write
@@ -248,7 +248,10 @@ def test_index_changes_no_read_and_no_verdict_through_crashes_compaction_and_sna
     for seed in seeds:
         choice = random.Random(-seed).choice
         monkeypatch.setattr(spans, "SPAN_KEYS", choice((1, 2, 4, 8)))
-        monkeypatch.setattr(spans, "DEAD_RANGES_MAX", choice((1, 2)))
+        monkeypatch.setattr(spans, "GAPS_KEPT", choice((0, 1)))
+        monkeypatch.setattr(spans, "SPAN_RANGES", choice((1, 2, 1000)))
+        monkeypatch.setattr(dead_ranges, "RANGE_DELETIONS", choice((2, 5, 128)))
+        monkeypatch.setattr(live, "PART_SPANS", choice((1, 32)))
         monkeypatch.setattr(live, "ROWS_TOGETHER", choice((3, 512)))
         monkeypatch.setattr(live, "REINDEX_ROWS_MAX", choice((3, 10, 100)))
         monkeypatch.setattr(live, "REPLAY_KEYS_MAX", choice((0, 30, 10_000)))
@@ -551,7 +554,34 @@ def test_key_that_is_deleted_repeatedly_has_one_dead_range() -> None:
     span = spans.Span(b"", b"", keys=[])
     for revision in (1, 2, 3):
         span.update([(b"lock", (0, revision, 0, 0, b"", 2))])
-    assert span.dead_ranges == [(b"lock", b"lock", 3, b"lock")]
+    assert span.tombstones == [(b"lock", b"lock", 3, 1)]
+
+
+def test_range_that_fills_up_is_cut_so_that_its_older_tombstones_are_skipped() -> None:
+    ranges = [(b"a", b"z", 1, 2)]
+    keys = [b"m%04d" % number for number in range(2_000)]
+    for revision, key in enumerate(keys, 2):
+        dead_ranges.add(ranges, key, revision, 1)
+    [(first, last, _newest, _count)] = [dead for dead in ranges if dead[2] > 2_000]
+    assert 0 < sum(first <= key <= last for key in keys) <= dead_ranges.RANGE_DELETIONS
+
+
+@pytest.mark.usefixtures("small_spans")
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_span_is_split_for_its_tombstones_until_they_are_compacted(
+    is_restarted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dead_ranges, "RANGE_DELETIONS", 4)
+    monkeypatch.setattr(spans, "SPAN_RANGES", 64)
+    world = World()
+    come_and_go(world, DEAD["before"])
+    sizes = [len(span.tombstones) for span in world.space.versions.live._spans]
+    assert len(sizes) > 2 and max(sizes) <= 4 * spans.SPAN_RANGES + 20
+    compact(world)
+    if is_restarted:
+        restart(world)
+    [span] = world.space.versions.live._spans
+    assert len(span.tombstones) <= 4 * spans.GAPS_KEPT and not scrubbed(world.storage)
 
 
 def test_spans_whose_starts_differ_by_trailing_zeros_have_sentinels_of_their_own() -> None:
@@ -564,10 +594,9 @@ def test_listed_span_remembers_few_ranges_that_cover_all_its_deleted_keys() -> N
     deleted = [b"%c%d" % (rng.choice(b"axz"), rng.randrange(10**6)) for _ in range(500)]
     for revision, key in enumerate(deleted, 1):
         span.update([(key, (0, revision, *ABSENT[2:]))])
-    assert len(span.dead_ranges) <= 4 * spans.DEAD_RANGES_MAX
-    assert all(span.dead_after(before, key, key + b"\0") for before, key in enumerate(deleted))
-    assert all(deleted[revision - 1] == key for _first, _last, revision, key in span.dead_ranges)
-    assert not span.dead_after(0, b"m", b"n")
+    assert len(span.used) <= 4 * spans.GAPS_KEPT and len(span.tombstones) <= 4 * spans.GAPS_KEPT
+    assert all(any(span.tombstones_after(before, key, key + b"\0")) for before, key in enumerate(deleted))
+    assert not any(span.tombstones_after(0, b"m", b"n"))
 
 
 @pytest.mark.usefixtures("small_spans")
