@@ -584,6 +584,12 @@ def test_span_is_split_for_its_tombstones_until_they_are_compacted(
     assert len(span.tombstones) <= 4 * spans.GAPS_KEPT and not scrubbed(world.storage)
 
 
+def test_compaction_keeps_exactly_the_ranges_with_a_later_tombstone() -> None:
+    span = spans.Span(b"", b"", keys=[], tombstones=[(b"a", b"b", 5, 2), (b"c", b"d", 6, 2)])
+    span.compact(5)
+    assert span.tombstones == [(b"c", b"d", 6, 2)]
+
+
 def test_spans_whose_starts_differ_by_trailing_zeros_have_sentinels_of_their_own() -> None:
     sentinels = [spans.sentinel_key(start) for start in (b"a", b"a\0", b"a\0\0", b"a\1")]
     assert sentinels == sorted(set(sentinels)) and all(map(spans.is_sentinel, sentinels))
