@@ -84,7 +84,7 @@ class Scheduler:
 
     @property
     def state(self) -> ClusterState:
-        """The state library, at ``state.revision``; it changes only while ``changes`` waits."""
+        """The state library, at ``state.revision``; it changes only while a method is awaited."""
         return self._feed.state
 
     def changes(self) -> Changes:
@@ -156,6 +156,8 @@ class Scheduler:
         faster is a reason like any other: the next change shows what is left to do. Raises
         ``QueryInvalid`` or ``StrategyInvalid`` for what cannot be read.
         """
+        if why := self._taken(slot):
+            return why
         if not on:
             whys = await self.fill_many([slot], definition, constraints=constraints, strategy=strategy)
             return whys[slot]
@@ -184,7 +186,8 @@ class Scheduler:
         """
         if isinstance(slots, str):
             raise TypeError(f"expected several slots, got the string {slots!r}")
-        names = list(dict.fromkeys(slots))
+        whys = {slot: self._taken(slot) for slot in slots}
+        names = [slot for slot, why in whys.items() if not why]
         need = need_of(definition, group=self.group, constraints=constraints)
         request = Request(cluster=self.cluster, need=need, count=len(names), strategy=tuple(strategy))
         plan = place_over_offers(self.state, request, self._rng, self._wall())
@@ -194,7 +197,19 @@ class Scheduler:
             for slot, on in zip(names, plan.placements, strict=False)
         ]
         unplaced = [plan.why] * plan.unplaced if plan.unplaced else []
-        return dict(zip(names, await self._submit(batch) + unplaced, strict=True))
+        return whys | dict(zip(names, await self._submit(batch) + unplaced, strict=True))
+
+    def _taken(self, slot: str) -> str:
+        """Return why a slot cannot be filled: its task should run, and nothing would own it afterwards.
+
+        The offer is conditional only on the present state, which may be later than the one that the caller
+        saw: each ``fill`` advances it.
+        """
+        at = self.state.slots(self.cluster, self.name).get(slot)
+        view = self.state.task(self.cluster, at.record.task) if at else None
+        if view is None or view.stopped or view.task.desired_status is DesiredStatus.STOPPED:
+            return ""
+        return f"slot {slot} has task {view.id}"
 
     def _task(self, definition: TaskDefinition) -> Task:
         return task_of(definition, created_at=self._wall(), group=self.group, started_by=self.name)

@@ -182,6 +182,25 @@ async def test_many_slots_are_filled_in_one_round_trip_and_each_fails_alone(
                 await scheduler.fill_many("one", definition)
 
 
+async def test_a_slot_whose_task_should_run_is_not_filled_again(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with world(tmp_path) as here:
+        await here.start_agent(memory_runtime(), cpu=100)
+        await here.until_connected()
+        definition = await here.define(cpu=30)
+        async with follow(here.journal) as feed:
+            scheduler = Scheduler("mine", here.journal, feed, wall=trio.current_time)
+            assert not await scheduler.fill("a", definition)
+            task = scheduler.tasks()["a"]
+            taken = f"slot a has task {task.id}"
+            assert await scheduler.fill("a", definition, on=task.instance) == taken
+            assert await scheduler.fill_many(["a", "b"], definition) == {"a": taken, "b": ""}
+            assert len(list(scheduler.state.tasks(CLUSTER))) == 2
+            await scheduler.stop("a", "replaced")
+            assert not await scheduler.fill("a", definition)
+
+
 # -- the example ------------------------------------------------------------------------------
 
 

@@ -121,8 +121,9 @@ def test_the_tutorials_scheduler_places_each_task_once(seed):
 
 def test_a_scheduler_that_acts_on_an_earlier_state_is_caught():
     async def fill_free(scheduler, instances):
-        for instance in [*filter(scheduler.is_free, instances)]:
-            await scheduler.fill(instance, scheduler.definition("logs"), on=instance)
+        used = {task.instance for task in scheduler.tasks().values()}
+        for instance in sorted({*instances} - used):
+            await scheduler.fill(f"copy-{len(scheduler.tasks())}", scheduler.definition("logs"), on=instance)
 
     with pytest.raises(SimulationFailed, match=r"\['a', 'b', 'b'\]"):
         simulate(everywhere_with(fill_free))
