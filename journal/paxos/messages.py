@@ -144,6 +144,8 @@ class Heartbeat:
     """The leader cannot commit, or its disk hangs: a majority of healthy voters may replace it."""
     overtook: bool = False
     """True if this heartbeat was sent ahead of queued entries, so the follower need not request them."""
+    knows_apps: bool = True
+    """False if the leader's version cannot decode the caller of a ``Forward`` whose role is ``app``."""
 
 
 @dataclass(frozen=True, slots=True)

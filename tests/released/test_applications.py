@@ -36,8 +36,7 @@ def test_an_old_node_refuses_an_application_also_as_the_leader(fourth, tmp_path)
             own = (tmp_path / "shop" / OWN).read_bytes()
             tls = grpc.ssl_channel_credentials((tmp_path / "shop" / TRUSTED).read_bytes(), own, own)
             with Client(new, tls) as etcd:
-                assert isinstance(etcd.outcome(PutRequest(key=b"shop/b")), tuple)
+                assert "leader has version 1.0 or earlier" in etcd.outcome(PutRequest(key=b"shop/b"))[1]
             assert operator.get(b"etcd/shop/b") is None
-            assert "role 'app' is not one of" in (tmp_path / "node 2.log").read_text()
     finally:
         machines.stop()

@@ -71,6 +71,10 @@ DEPOSED_LEADER_WAIT_S = 1.0
 """Time to wait for a deposed leader's response to a call that cannot be retried."""
 STARTS_MAX = 1_000
 """Maximum number of sender processes whose sequence numbers a leader tracks, to drop duplicate calls."""
+LEADER_PREDATES_APPS = (
+    "the leader has version 1.0 or earlier, which does not know the role app: upgrade it, or let a newer node"
+    " lead (`synod transfer-leader NODE`)"
+)
 _UINT_BYTES = {0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9}
 """The lengths of msgpack's larger integers, by their first byte."""
 
@@ -120,6 +124,7 @@ class Forwarder:
         """Highest ballot seen in a heartbeat."""
         self._leader_is_legacy = False
         """True if the sender of the highest-ballot heartbeat runs a version without forwarding."""
+        self._leader_knows_apps = True
         self._target: Ballot | None = None
         """Ballot of the leader to which the calls in ``_sent`` were sent."""
         self._number = self._bytes = self._count = self._express_bytes = 0
@@ -138,7 +143,10 @@ class Forwarder:
         return self._count
 
     def add(self, call: Call) -> None:
-        """Queue a call. Raises ``NotLeader``, ``OfferInvalid`` or ``Overloaded``, or replies later."""
+        """Queue a call. Raises ``NotLeader``, ``OfferInvalid``, ``PermissionDenied`` or ``Overloaded``, or
+        replies later."""
+        if self._is_unknown_to_leader(call.caller):
+            raise PermissionDenied(LEADER_PREDATES_APPS)
         needs_leader = self._leader is None and call.kind not in SUBMITS
         if needs_leader or self._follows_legacy_leader:
             raise self._leader_state.leader_error()
@@ -199,6 +207,13 @@ class Forwarder:
     def heard(self, heartbeat: Heartbeat) -> None:
         if heartbeat.ballot >= self._heard:
             self._heard, self._leader_is_legacy = heartbeat.ballot, not heartbeat.takes_forwards
+            self._leader_knows_apps = heartbeat.knows_apps
+
+    def _is_unknown_to_leader(self, caller: Caller | None) -> bool:
+        """Return whether ``caller`` is an application whose calls the leader would drop as malformed."""
+        if self._leader_knows_apps or self._core.leader != self._heard.node:
+            return False
+        return bool(caller and caller.identity and caller.identity.grant is not None)
 
     @property
     def _follows_legacy_leader(self) -> bool:
@@ -225,7 +240,9 @@ class Forwarder:
         elif leader is not None:
             unsent, self._unsent = self._unsent, deque()
             for pending in unsent:
-                if pending.refused_by == leader:  # it is transferring leadership
+                if self._is_unknown_to_leader(pending.call.caller):
+                    self._finish(pending, PermissionDenied(LEADER_PREDATES_APPS))
+                elif pending.refused_by == leader:  # it is transferring leadership
                     self._unsent.append(pending)
                 else:
                     self._send(pending, leader, now)

@@ -186,7 +186,7 @@ class Accepted(_message.Message):
     def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., slots: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("ballot", "chosen", "probe", "reached", "excused", "snapshot_bytes", "takes_forwards", "stalled", "overtook")
+    __slots__ = ("ballot", "chosen", "probe", "reached", "excused", "snapshot_bytes", "takes_forwards", "stalled", "overtook", "knows_apps")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     PROBE_FIELD_NUMBER: _ClassVar[int]
@@ -196,6 +196,7 @@ class Heartbeat(_message.Message):
     TAKES_FORWARDS_FIELD_NUMBER: _ClassVar[int]
     STALLED_FIELD_NUMBER: _ClassVar[int]
     OVERTOOK_FIELD_NUMBER: _ClassVar[int]
+    KNOWS_APPS_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     chosen: int
     probe: int
@@ -205,7 +206,8 @@ class Heartbeat(_message.Message):
     takes_forwards: bool
     stalled: bool
     overtook: bool
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., chosen: _Optional[int] = ..., probe: _Optional[int] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., excused: _Optional[_Iterable[int]] = ..., snapshot_bytes: _Optional[int] = ..., takes_forwards: _Optional[bool] = ..., stalled: _Optional[bool] = ..., overtook: _Optional[bool] = ...) -> None: ...
+    knows_apps: bool
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., chosen: _Optional[int] = ..., probe: _Optional[int] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., excused: _Optional[_Iterable[int]] = ..., snapshot_bytes: _Optional[int] = ..., takes_forwards: _Optional[bool] = ..., stalled: _Optional[bool] = ..., overtook: _Optional[bool] = ..., knows_apps: _Optional[bool] = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
     __slots__ = ("ballot", "probe", "chosen", "full", "reached", "compact_to", "overfull", "can_rest", "rests", "for_room", "disk_hangs", "knows_rewrites")

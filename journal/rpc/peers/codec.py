@@ -91,6 +91,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     takes_forwards=takes_forwards,
                     stalled=message.stalled,
                     overtook=message.overtook,
+                    knows_apps=message.knows_apps,
                 )
             )
         case messages.Forward(ballot, start, number, kind, argument, caller):
@@ -200,6 +201,7 @@ _DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
         m.takes_forwards,
         m.stalled,
         m.overtook,
+        m.knows_apps,
     ),
     "forward": lambda m: messages.Forward(
         _unpack_ballot(m.ballot), m.start, m.number, m.kind, m.argument, m.caller
