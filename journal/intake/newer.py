@@ -2,7 +2,8 @@
 
 They grant a lease of over a day, name one with a 64-bit id, or raise the limit on its keys (``MORE_KEYS``).
 The validation of earlier versions refuses them (``entry_check``), so no node folds one differently. But such
-a member would stop following, so the leader admits them only if it knows that there is none.
+a member would stop following, so the leader admits them only if it knows that there is none. Once one is in
+the log, the leader promotes no such member, and data directories and backups get formats that it refuses.
 """
 
 from __future__ import annotations
@@ -10,23 +11,24 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from journal.errors import OfferInvalid
+from journal.errors import InvalidRequest, OfferInvalid
 from journal.limits import FOLD_LEASE_KEYS_MAX
-from journal.offers import INT64_MAX, LEASE_GRANT, LEASE_REVOKE, MORE_KEYS, PUT, RawBatch
+from journal.offers import INT64_MAX, LEASE_GRANT, LEASE_REVOKE, MORE_KEYS, PUT
 from journal.space.leases import Lease
 
 _DAY_MS: Final = 24 * 3600 * 1000
 
-WHY: Final = (
-    f"a lease of over 24 hours, with a negative (64-bit) id or with {FOLD_LEASE_KEYS_MAX} keys or more needs "
-    "version 1.1 on every member: upgrade the members, and start any that is down"
+_LEASE: Final = (
+    f"a lease of over 24 hours, with a negative (64-bit) id or with {FOLD_LEASE_KEYS_MAX} keys or more"
 )
+WHY: Final = f"{_LEASE} needs version 1.1 on every member: upgrade the members, and start any that is down"
 
 
-def is_newer(batch: RawBatch) -> bool:
-    if batch.work <= len(batch.offers):  # they are all plain puts
+def has_newer(offers: Sequence[Sequence[Any]], work: int) -> bool:
+    """Return whether there is such an offer among validated ``offers``, whose fold costs ``work``."""
+    if work <= len(offers):  # they are all plain puts
         return False
-    return any(_is_newer(mutation) for offer in batch.offers for mutation in offer[6])
+    return any(_is_newer(mutation) for offer in offers for mutation in offer[6])
 
 
 def _is_newer(mutation: Sequence[Any]) -> bool:
@@ -52,3 +54,11 @@ def _is_newer_grant(lease: int, ttl_ms: int) -> bool:
 
 def refusal() -> OfferInvalid:
     return OfferInvalid("offers.lease", WHY)
+
+
+def learner_refusal(node: int) -> InvalidRequest:
+    return InvalidRequest(
+        "change",
+        f"node {node} has version 1.0 or earlier, but this cluster has had {_LEASE}, which needs 1.1: upgrade"
+        " the node, or remove it. Until then it is a learner, and such leases are refused",
+    )

@@ -78,6 +78,7 @@ class NodeLoop:
         self._transport = transport
         self._log = parts.log_store
         self._core = parts.core
+        self._checked, self._newer = parts.checked, parts.newer
         self._identities = parts.identities
         self._positions = parts.course
         self._leader_state = parts.leader_state
@@ -411,6 +412,8 @@ class NodeLoop:
         if effects.send_now or also_send:
             self.send([*effects.send_now, *also_send])
         if effects.must_persist:
+            if self._checked.saw_newer:
+                self._newer.set()
             # Sync before send: queue the promise and accepted values, then the messages that need them.
             # The writer passes those to ``is_durable`` only after the fsync.
             self._writer.log(self._log.writes_for(effects))

@@ -100,7 +100,6 @@ class Node(NodeLoop):
             env, self, membership=membership, incarnation=incarnation, disk_free=disk_free, driver=driver
         )
         self._has_stopped = trio.Event()
-        self._admits_newer = False
         arrivals = Arrivals(config.limits, self._admit)
         super().__init__(parts, transport, arrivals, self._serve_call, self._has_stopped.set, links)
         self._report = Report(parts, links, certificate, lambda: self.is_fold_deferred)
@@ -325,16 +324,23 @@ class Node(NodeLoop):
             self._driver.wake_in(wait_s)
 
     def _is_too_new(self, batch: RawBatch) -> bool:
-        if self._admits_newer or not newer.is_newer(batch) or self._are_all_upgraded():
+        """Return whether a member may refuse ``batch``. After the first such batch, silence is no obstacle:
+        all members were upgraded then, and no older one has been promoted since."""
+        if not newer.has_newer(batch.offers, batch.work):
             return False
-        self._admits_newer = newer.was_admitted(self.space.leases)
-        return not self._admits_newer
+        upgraded = self._upgraded()
+        return False in upgraded or (None in upgraded and not self._newer.is_set)
 
     def _are_all_upgraded(self) -> bool:
         """Return whether every member has told this leader that it has version 1.1 or later."""
+        return all(self._upgraded())
+
+    def _upgraded(self) -> list[bool | None]:
+        """Return for each other member whether it has version 1.1 or later; None if it has not responded."""
         core = self._core
-        informed = {node for node, peer in core.peers_progress.items() if peer.knows_rewrites}
-        return {*core.membership.nodes, *core.newest_membership[1].nodes} <= {self.config.node, *informed}
+        progress = core.peers_progress
+        others = {*core.membership.nodes, *core.newest_membership[1].nodes} - {self.config.node}
+        return [progress[node].knows_rewrites if node in progress else None for node in sorted(others)]
 
     def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
         """Return the verdict for an offer id, as far as this node has folded. None: not seen. ``Expired``: it

@@ -37,7 +37,8 @@ class PeerProgress(NamedTuple):
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
-    knows_rewrites: bool = False
+    knows_rewrites: bool | None = None
+    """None until the first reply."""
 
 
 class DiskState(NamedTuple):

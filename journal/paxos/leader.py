@@ -91,7 +91,7 @@ class _Peer:
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
-    knows_rewrites: bool = False
+    knows_rewrites: bool | None = None
     accepted: Slot = NOTHING
 
 

@@ -25,6 +25,8 @@ from journal.types import Revision, Slot
 
 MAGIC: Final = b"SYNODSNP"
 FORMAT: Final = 1
+FORMAT_NEWER: Final = 2
+"""The same layout, with leases that version 1.0 cannot handle (``journal.intake.newer``), so it refuses."""
 KIND_HEADER: Final = 1
 KIND_RECORDS: Final = 2
 KIND_END: Final = 3
@@ -61,8 +63,8 @@ class Header(NamedTuple):
             header = Header(*msgpack.unpackb(data))
         except (ValueError, TypeError) as error:
             raise ProtocolViolation(f"the header of a snapshot does not decode: {error}") from error
-        if header.format != FORMAT:
-            raise ProtocolViolation(f"it has format {header.format}; this version reads format {FORMAT}")
+        if header.format not in (FORMAT, FORMAT_NEWER):
+            raise ProtocolViolation(f"it has format {header.format}; this version reads formats 1 and 2")
         return header
 
 

@@ -13,6 +13,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -26,7 +27,7 @@ from journal.paxos.membership import Membership
 from journal.repair.old_copies import old_copies
 from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.snapshots.file import SnapshotWriter
-from journal.snapshots.format import FORMAT, Header
+from journal.snapshots.format import FORMAT, FORMAT_NEWER, Header
 from journal.snapshots.records import Trailer, unpack_records
 from journal.snapshots.serve import Source
 from journal.snapshots.survivors import Survivor, could_agree_without, furthest, recover_suffix
@@ -205,10 +206,11 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
     first = best.identity.first
     assert first is not None
     storage = best.storage
+    identity = replace(best.identity, has_newer=any(member.identity.has_newer for member in opened))
     try:
         try:
             last_ms = await _fold_accepted(best, survivors)
-            header, records, size = await _write(storage, best.identity, first, file, on_progress)
+            header, records, size = await _write(storage, identity, first, file, on_progress)
         except RecordDamaged as error:
             if not is_key_space_damage(error):
                 raise
@@ -218,7 +220,7 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
             if folded < previously_applied:  # the log does not reach back far enough
                 raise
             last_ms = await _fold_accepted(best, survivors)
-            header, records, size = await _write(storage, best.identity, first, file, on_progress)
+            header, records, size = await _write(storage, identity, first, file, on_progress)
     except RecordDamaged as error:
         why = str(error).removeprefix(f"record {error.key!r} is damaged: ")
         raise RecordDamaged(error.key, f"{why} ({best.path})") from None
@@ -269,7 +271,7 @@ async def _write(
     if state is None:
         raise DataFolderError("none of the directories holds a state: nothing was ever committed there")
     header = Header(
-        FORMAT,
+        FORMAT_NEWER if identity.has_newer else FORMAT,
         identity.cluster,
         identity.node,
         state.applied,

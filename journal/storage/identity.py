@@ -1,4 +1,4 @@
-"""The identity record of a data directory, written once when the directory is created.
+"""The identity record of a data directory, written when the directory is created.
 
 * **Cluster, node and format.** A directory that does not match is always rejected.
 * **Incarnation**: a random id unique to this directory. A node that starts on an empty directory has lost
@@ -25,6 +25,7 @@ from journal.errors import DataFolderError, DataLost, ProtocolViolation, RecordD
 from journal.paxos.membership import Membership
 from journal.storage import Storage, Write
 from journal.storage.leveldb import LevelDBStorage
+from journal.storage.newer import FORMAT_NEWER
 from journal.storage.peers import INCARNATION_BYTES
 from journal.storage.records import IDENTITY, STARTS, SWEPT, verify_checksum, with_checksum
 from journal.types import NodeId
@@ -57,6 +58,8 @@ class Identity:
     to_vote: bool = False
     """True if the node that this one replaced (``stands_for``) was a voter."""
     mark: str = ""
+    has_newer: bool = False
+    """True once the directory has held an offer of ``journal.intake.newer``, or its lease."""
 
 
 async def open_folder(
@@ -155,8 +158,8 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
     try:
         fields: dict[str, Any] = msgpack.unpackb(verify_checksum(IDENTITY, raw))
         version = fields["format"]
-        if version not in (FORMAT, FORMAT_MARKED):
-            raise DataFolderError(f"{name} has format {version}; this version reads up to {FORMAT_MARKED}")
+        if version not in (FORMAT, FORMAT_MARKED, FORMAT_NEWER):
+            raise DataFolderError(f"{name} has format {version}; this version reads up to {FORMAT_NEWER}")
         first = fields.get("first")
         return Identity(
             fields["cluster"],
@@ -167,6 +170,7 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
             fields.get("stands_for"),
             fields.get("to_vote", False),
             fields.get("mark", ""),
+            version == FORMAT_NEWER,
         )
     except (ValueError, TypeError, KeyError, ProtocolViolation) as error:
         raise RecordDamaged(IDENTITY, f"{name}: the identity does not decode: {error}") from error
@@ -194,6 +198,8 @@ def identity_write(identity: Identity) -> Write:
         fields |= {"stands_for": identity.stands_for, "to_vote": identity.to_vote}
     if identity.mark:
         fields |= {"format": FORMAT_MARKED, "mark": identity.mark}
+    if identity.has_newer:
+        fields["format"] = FORMAT_NEWER
     if identity.first is not None:
         fields["first"] = identity.first.pack()
     return IDENTITY, with_checksum(IDENTITY, msgpack.packb(fields))
