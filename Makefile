@@ -9,7 +9,7 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.synod-setup
 RUNTIME := $(VENV)/.synod-runtime
-COMPILED := journal/space/plain journal/rpc/etcd/encoding
+COMPILED := journal/decoding journal/space/plain journal/space/passes journal/rpc/etcd/encoding journal/rpc/server/tail_encoding
 DIR ?= .synod
 NODES ?= 3
 AGENTS ?= 2
@@ -49,7 +49,7 @@ demo-shared: needs-root $(STAMP) ## A web service, a job, a Mesos framework and 
 setup: $(STAMP) ## Add the tools for tests and checks to .venv, pinned and checked by hash (runs by itself)
 
 $(RUNTIME): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/moved.py \
-  $(COMPILED:=.py) $(COMPILED:=.pxd)
+  $(COMPILED:=.py) $(COMPILED:=.pxd) journal/rpc/fields.pxi
 	@sh scripts/setup $(VENV) runtime
 	@touch $@
 

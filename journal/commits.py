@@ -22,45 +22,19 @@ the changes that it did not request.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from struct import Struct
 from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from journal.entries import KIND_OFFERS, kind_of, unpack_offers
+from journal.decoding import OUTCOME_HEAD as OUTCOME_HEAD
+from journal.decoding import Change as Change
+from journal.decoding import Commit as Commit
+from journal.decoding import commits as commits
+from journal.decoding import matching
+from journal.entries import unpack_offers
 from journal.errors import InvalidRequest, ProtocolViolation
-from journal.offers import DELETE, DELETE_RANGE, LEASE_GRANT, PUT, prefix_range
-from journal.types import Revision, Slot
-
-OUTCOME_HEAD: Final = Struct(">32sQQ")  # chain, revision before, revision after
-
-
-class Change(NamedTuple):
-    """A commit's change to one key. A ``value`` of None means that the key was deleted."""
-
-    key: bytes
-    value: bytes | None
-    lease: int
-
-
-class _Recreation(Change):
-    """A put of a key that the same offer deleted before, so its versions start again. It equals the plain
-    ``Change``, and is sent as one. Only etcd's watches tell the two apart, by their type."""
-
-    __slots__ = ()
-
-
-class Commit(NamedTuple):
-    """An accepted offer, as a tail delivers it. Each key appears in ``changes`` at most once."""
-
-    revision: Revision
-    slot: Slot
-    time_ms: int
-    """The leader's wall clock when it proposed the entry; informational."""
-    client: bytes
-    sequence: int
-    label: str
-    changes: tuple[Change, ...]
+from journal.offers import prefix_range
+from journal.types import Revision
 
 
 class Outcome(NamedTuple):
@@ -90,65 +64,6 @@ def accepted_offers(entry: bytes, outcome: bytes) -> list[Any]:
     return accepted
 
 
-def commits(slot: Slot, entry: bytes, outcome: bytes) -> list[Commit]:
-    """Return the commits of ``slot`` in revision order. Raises ``ProtocolViolation``."""
-    if kind_of(entry) != KIND_OFFERS:
-        return []
-    if len(outcome) < OUTCOME_HEAD.size:
-        raise ProtocolViolation("outcome record is too short")
-    _chain, revision, after = OUTCOME_HEAD.unpack_from(outcome)
-    if after == revision:
-        return []
-    not_applied, computed = msgpack.unpackb(outcome[OUTCOME_HEAD.size :], use_list=False)
-    time_ms, batches = unpack_offers(entry)
-    results = {result[:3]: result[3] for result in computed} if computed else {}
-    new = tuple.__new__  # twice as fast as the constructor of a named tuple
-    slot_commits: list[Commit] = []
-    for batch_index, (client, _acked, _base, offers) in enumerate(batches):
-        verdicts = not_applied[batch_index]
-        skipped = {index for index, _verdict in verdicts} if verdicts else ()
-        for index, offer in enumerate(offers):
-            if index in skipped:
-                continue
-            revision += 1
-            mutations = offer[6]
-            if len(mutations) == 1 and mutations[0][0] == PUT:
-                changes: tuple[Change, ...] = (new(Change, mutations[0][1:]),)
-            else:
-                changes = _changes(mutations, batch_index, index, results)
-            slot_commits.append(new(Commit, (revision, slot, time_ms, client, offer[0], offer[1], changes)))
-    if revision != after:
-        raise ProtocolViolation(f"slot {slot}: entry and outcome record do not match")
-    return slot_commits
-
-
-def _changes(
-    mutations: Sequence[Any], batch: int, offer: int, results: dict[tuple[int, int, int], Any]
-) -> tuple[Change, ...]:
-    changes: dict[bytes, Change] = {}
-    deleted: list[bytes] = []
-    new = tuple.__new__
-    for index, mutation in enumerate(mutations):
-        kind = mutation[0]
-        if kind == PUT:
-            changes[mutation[1]] = new(Change, mutation[1:])
-        elif kind == DELETE:
-            if (batch, offer, index) not in results:
-                changes[mutation[1]] = new(Change, (mutation[1], None, 0))
-                deleted.append(mutation[1])
-        elif kind == DELETE_RANGE or kind > LEASE_GRANT:
-            for key in results[batch, offer, index]:
-                changes[key] = new(Change, (key, None, 0))
-            deleted += results[batch, offer, index]
-        elif kind != LEASE_GRANT:
-            value, lease = results[batch, offer, index]
-            changes[mutation[1]] = Change(mutation[1], value, lease)
-    for key in deleted:
-        if changes[key].value is not None:
-            changes[key] = _Recreation(*changes[key])
-    return tuple(changes.values())
-
-
 class Interest(NamedTuple):
     """A tail's key filter: prefixes and exact keys, without overlaps. An empty filter matches all keys."""
 
@@ -174,16 +89,7 @@ class Interest(NamedTuple):
 
     def of(self, commits: Sequence[Commit]) -> Sequence[Commit]:
         """Return the commits that match the filter, each reduced to its matching changes."""
-        if not self:
-            return commits
-        matching = []
-        prefixes, keys = self
-        for commit in commits:
-            changes = [each for each in commit.changes if each.key in keys or each.key.startswith(prefixes)]
-            if changes:
-                is_whole = len(changes) == len(commit.changes)
-                matching.append(commit if is_whole else Commit(*commit[:-1], tuple(changes)))
-        return matching
+        return matching(commits, *self) if self else commits
 
 
 EVERYTHING: Final = Interest()

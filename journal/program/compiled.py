@@ -8,19 +8,22 @@ that it compiles, and a node verifies it before starting.
 from __future__ import annotations
 
 from hashlib import sha256
+from importlib.machinery import ExtensionFileLoader
 from pathlib import Path
 from typing import Final
 
+from journal import decoding
 from journal.rpc.etcd import encoding
-from journal.space import plain
+from journal.rpc.server import tail_encoding
+from journal.space import passes, plain
 
 NOTE: Final = ".compiled"
 """Suffix of the file next to the source that holds the hex SHA-256 of the source that was compiled."""
 SOURCES: Final = (".py", ".pxd")
 COMPILED: Final = tuple(
     Path(module.__file__ or "").with_name(module.__name__.rpartition(".")[2])
-    for module in (plain, encoding)
-    if module.IS_COMPILED
+    for module in (decoding, plain, passes, encoding, tail_encoding)
+    if isinstance(module.__loader__, ExtensionFileLoader)
 )
 """The paths of the modules that run compiled, without a suffix."""
 

@@ -21,13 +21,14 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from heapq import merge
+from itertools import chain
 from typing import Final
 
 import msgpack
 
 from journal.commits import commits
 from journal.errors import RecordDamaged, RevisionCompacted
-from journal.space.record import decode, head_of
+from journal.space.passes import heads_in, page_fields
 from journal.space.slot_index import read_slot_index
 from journal.storage import Reader
 from journal.storage.log import read_value
@@ -57,8 +58,6 @@ A scan of the past needs values from ``log_reach_bytes`` of log, in key order. I
 each key would decode a whole entry again."""
 CACHED_VERSION_BYTES: Final = 224
 """Python's overhead for each version in that cache."""
-RECORD_BYTES: Final = 256
-"""Reading one more record costs as much as this many more bytes of a page."""
 BATCH_BYTES_MAX: Final = 4 * 1024 * 1024
 """Bytes of superseded versions that ``history`` rebuilds at once, so that a log entry is decoded seldom."""
 
@@ -89,13 +88,7 @@ class Page:
 
 def unpack_page(key: bytes, sealed: bytes) -> Page:
     """Decode the stored record of the versions that one slot superseded. Raises ``RecordDamaged``."""
-    try:
-        page = Page(*msgpack.unpackb(verify_checksum(key, sealed)))
-        if not len(page.keys) == len(page.ends) == len(page.heads):
-            raise ValueError("its columns differ in length")
-    except (ValueError, TypeError) as error:
-        raise RecordDamaged(key, f"it does not decode: {error}") from error
-    return page
+    return Page(*page_fields(key, sealed))
 
 
 def first_page(reader: Reader, after: int) -> Page | None:
@@ -136,27 +129,12 @@ class OlderVersions:
 
     def between(self, first: int, last: int, bytes_max: int) -> Heads | None:
         """Return the metadata of every stored version that the revisions ``first`` to ``last`` superseded,
-        and maybe of more; None if reading them costs over ``bytes_max``. Raises ``RecordDamaged``."""
+        and maybe of more; None if that costs over ``bytes_max``. Trails may be left out. Raises
+        ``RecordDamaged``."""
         _slot, page_last = self._place_of(Revision(last))
-        records: list[tuple[bytes, bytes]] = []
-        for family, end in ((ENDED, page_last), (HISTORY, last)):
-            for record in self._reader.iterate(number_key(family, first), number_key(family, end + 1)):
-                bytes_max -= RECORD_BYTES + len(record[1])
-                if bytes_max < 0:
-                    return None
-                records.append(record)
-        joined = Page(0, 0, [], [], [])  # most pages of a quiet journal have one version
-        for key, raw in records:
-            if key.startswith(ENDED):
-                page = unpack_page(key, raw)
-                joined.keys += page.keys
-                joined.ends += page.ends
-                joined.heads += page.heads
-            else:
-                joined.keys.append(key[9:])
-                joined.ends.append(NUMBER.unpack_from(key, 1)[0])
-                joined.heads.append(head_of(decode(key, raw)))
-        return joined.by_end()
+        pages = self._reader.iterate(number_key(ENDED, first), number_key(ENDED, page_last + 1))
+        whole = self._reader.iterate(number_key(HISTORY, first), number_key(HISTORY, last + 1))
+        return heads_in(chain(pages, whole), bytes_max)
 
     def value(self, key: bytes, revision: int) -> bytes:
         """Return the value that ``revision`` gave to ``key``. Raises ``RecordDamaged``."""

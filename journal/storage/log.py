@@ -54,6 +54,8 @@ from journal.storage.records import (
 from journal.types import Ballot, NodeId, Slot
 
 _BALLOT = Struct(">QI")  # round, node
+BALLOT_BYTES = _BALLOT.size
+"""The payload of an ``ACCEPTED`` record is the ballot, then the value."""
 _IDENTIFIER = Struct(">QIBI")  # ballot; whether it is only an upper bound; checksum of the value
 GONE = "it is missing, though the slot is folded and not trimmed"
 _BOUND = 1
@@ -212,7 +214,7 @@ class LogStore:
         records: list[AcceptedValue] = []
         size = 0
         expected = first
-        for key, raw in self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1)):
+        for key, raw in self.records(first, last):
             size += len(raw)
             if number_of(key) != expected or (records and size > bytes_max):
                 break
@@ -228,20 +230,9 @@ class LogStore:
             expected = Slot(expected + 1)
         return records
 
-    def values(self, first: Slot, last: Slot) -> Iterator[bytes]:
-        """Yield the values of the folded slots ``first`` to ``last``, at a third of the cost of ``read``.
-        Raises ``RecordDamaged`` at one that is corrupt or missing."""
-        records = self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1))
-        for slot in range(first, last + 1):
-            key, raw = next(records, (b"", b""))
-            if int.from_bytes(key[1:]) != slot:
-                raise self.missing(Slot(slot))
-            try:
-                value = verify_checksum(key, raw)[_BALLOT.size :]
-            except RecordDamaged as error:
-                self.on_damage(error)
-                raise
-            yield value
+    def records(self, first: Slot, last: Slot) -> Iterator[tuple[bytes, bytes]]:
+        """Return the stored records of the slots ``first`` to ``last``. The caller must verify them."""
+        return self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1))
 
     def missing(self, slot: Slot) -> RecordDamaged:
         """Report to ``on_damage`` that the value of ``slot`` is missing, and return the error."""
@@ -253,7 +244,7 @@ class LogStore:
         """Return the intact values of slots ``first`` to ``last``, chosen or not (for ``repair``)."""
         records: list[AcceptedValue] = []
         size = 0
-        for key, raw in self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1)):
+        for key, raw in self.records(first, last):
             record = _readable_value(number_of(key), raw)
             if record is not None and size < bytes_max:
                 records.append(record)

@@ -103,6 +103,11 @@ def number_of(key: bytes) -> Slot:
     return Slot(NUMBER.unpack_from(key, len(key) - 8)[0])
 
 
+def number_at(data: bytes, start: int, size: int) -> int:
+    """Return the number in ``size`` bytes from ``start``. ``journal/space/passes.pxd`` has a copy in C."""
+    return int.from_bytes(data[start : start + size])
+
+
 def family_end(family: bytes) -> bytes:
     """Return the exclusive upper bound of the storage keys with the one-byte prefix ``family``."""
     return bytes([family[0] + 1])

@@ -56,7 +56,7 @@ PARTS = (
             ("journal/client/transactions.py", ("Transaction",)),
             ("journal/client/tails.py", ("Tail", "SnapshotPage")),
             ("journal/connection.py", ("TailMessage", "GetReply", "ScanReply")),
-            ("journal/commits.py", ("Commit", "Change")),
+            ("journal/decoding.py", ("Commit", "Change")),
             ("journal/versions.py", ("Record",)),
             ("journal/client/replica.py", ("Replica",)),
             ("journal/client/leases.py", ("Lease",)),

@@ -3,8 +3,8 @@
 Three complete nodes run in one thread on virtual time, in memory, from one seed, and every bytecode
 instruction of the journal's own code is counted. For a given Python version the count is independent of the
 machine and its load. ``costs.json`` holds the baseline; the check fails if an offer's cost grows by more
-than ``SLACK``. C code (LevelDB, msgpack, gRPC) and waiting are not measured: see ``make bench``. Neither is
-``journal/space/plain.py`` once it is compiled, so there are baselines for both forms.
+than ``SLACK``. C code (LevelDB, msgpack, gRPC) and waiting are not measured: see ``make bench``. Neither are
+the modules that ``setup.py`` has compiled, so there are baselines for both forms.
 """
 
 from __future__ import annotations

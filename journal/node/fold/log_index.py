@@ -6,6 +6,9 @@ them. The decoded slots are cached too. Both caches are bounded and filled only 
 nothing for them. Nor does a lone reader that wants a good part of the log fill them: that would cost it more
 than the decoding, and a later reader that decodes those slots again has as much to send.
 
+A lone reader that wants little *skims* instead, if it is the first to come that far: it decodes only the
+slots in whose bytes its keys' prefix occurs. Where each offer has its own slot, that halves the cost.
+
 A reader advances in short *steps*. A step decodes about one stretch at most, but passes any number of cached
 ones. A reader that has passed many stops short of decoding more: otherwise each reader of a crowd would end
 one stretch ahead of the one before, and evict what the last of them still need.
@@ -16,10 +19,13 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, groupby
+from itertools import chain, takewhile
+from operator import attrgetter
 from typing import Final, NamedTuple
 
-from journal.commits import Commit, commits
+from journal.commits import Commit
+from journal.offers import UINT64_MAX, prefix_range
+from journal.space.passes import INDEX_BITS, FoldedSlot, decode_some, keys_and_places, pick, read_on
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
 from journal.util.lru import LruCache
@@ -33,35 +39,13 @@ STEP_WORK_MAX: Final = 6_000
 SAMPLE_CHANGES, SAMPLE_BYTES = 64, 128 * 1024
 DENSE_DIVISOR: Final = 6
 """A reader wants a good part of the log if it wants 1/N of the first slots, up to either size."""
-SLOT_WORK, BYTES_PER_WORK = 8, 512
-CHANGE_BYTES, KEY_BYTES, STRETCH_BYTES = 350, 60, 600
-"""Python's memory overhead for a decoded change, for a key in a stretch, and for a stretch."""
-_INDEX_BITS: Final = 32
-_INDEX_MASK: Final = (1 << _INDEX_BITS) - 1
+SKIM_RANGES_MAX, SKIM_BYTES_MAX = 4, 1024 * 1024
+"""Limits on the key ranges of a reader that skims, since each costs a search, and on what a step skips."""
+KEY_BYTES, STRETCH_BYTES = 60, 600
+"""Python's memory overhead for a key in a stretch, and for a stretch."""
 
 Ranges = Sequence[tuple[bytes, bytes]]
 """Half-open key ranges that do not overlap. An empty end means no end."""
-
-
-@dataclass(slots=True)
-class FoldedSlot:
-    """A slot that made the revisions ``first`` to ``last``: its log entry and the fold's recorded results."""
-
-    slot: Slot
-    first: Revision
-    last: Revision
-    entry: bytes
-    outcome: bytes
-    size: int
-    """Size of the entry plus its recorded results (``outcome``): a small entry may compute large values."""
-    offset: int = 0
-    """In the buffer of recent slots: the total size of all slots given to tails so far, including this."""
-    commits: list[Commit] | None = None
-
-    def decoded(self) -> list[Commit]:
-        if self.commits is None:
-            self.commits = commits(self.slot, self.entry, self.outcome)
-        return self.commits
 
 
 @dataclass(slots=True)
@@ -104,8 +88,7 @@ class _Stretch(NamedTuple):
     places: array[int]
     """For each of ``keys``: its revision less ``first`` and, in the low bits, its index in the commit."""
     slots: array[int]
-    slot_lasts: array[int]
-    """For each of ``slots``, its last revision."""
+    """The slot of each revision."""
     decoded_bytes: int
 
     def places_of(self, ranges: Ranges) -> list[int]:
@@ -120,12 +103,12 @@ class _Stretch(NamedTuple):
 
 
 def _sample(slots: Iterator[FoldedSlot]) -> list[FoldedSlot]:
-    sample, changes, size = [], 0, 0
+    sample, revisions, size = [], 0, 0
     for folded in slots:
         sample.append(folded)
-        changes += sum([len(commit.changes) or 1 for commit in folded.decoded()])
+        revisions += folded.last + 1 - folded.first
         size += folded.size
-        if changes >= SAMPLE_CHANGES or size >= SAMPLE_BYTES:
+        if revisions >= SAMPLE_CHANGES or size >= SAMPLE_BYTES:
             break
     return sample
 
@@ -140,17 +123,28 @@ def _is_dense(sample: list[FoldedSlot], ranges: Ranges) -> bool:
     return count > 0 and count * DENSE_DIVISOR >= len(keys)
 
 
-def _pass_on(slots: Iterator[FoldedSlot], step: Step) -> None:
-    """Add all commits of ``slots`` to ``step``, until it is over."""
-    passed: list[Commit] = []
-    for folded in slots:
-        passed += folded.decoded()
-        step.bytes_left -= folded.size
-        if folded.last >= step.until or step.bytes_left <= 0:
-            break
-    first = passed[0].revision
-    step.commits += passed[step.last + 1 - first : step.until + 1 - first]
-    step.last = step.commits[-1].revision
+def _prefix_of(start: bytes, end: bytes) -> bytes:
+    """Return a prefix that all keys of a range have."""
+    if prefix_range(start) == (start, end):
+        return start
+    shared = takewhile(lambda pair: pair[0] == pair[1], zip(start, end, strict=False))
+    return start[: len([*shared])]
+
+
+def _rare_prefixes(sample: list[FoldedSlot], ranges: Ranges) -> tuple[bytes, ...]:
+    """Return the prefixes of ``ranges`` if skimming for them would skip most of ``sample``; else none."""
+    if not sample or len(ranges) > SKIM_RANGES_MAX:
+        return ()
+    prefixes = tuple([_prefix_of(start, end) for start, end in ranges])
+    return prefixes if 2 * sum([folded.mentions(prefixes) for folded in sample]) < len(sample) else ()
+
+
+def _pass_on(slots: Iterator[FoldedSlot], prefixes: tuple[bytes, ...], step: Step) -> None:
+    """Advance ``step`` through ``slots`` without the index; with ``prefixes``, by skimming."""
+    passed, last = read_on(slots, prefixes, step.until, step.bytes_left, SKIM_BYTES_MAX)
+    low, high = [bisect_right(passed, end, key=attrgetter("revision")) for end in (step.last, step.until)]
+    step.commits += passed[low:high]
+    step.last = min(last, step.until)
 
 
 class LogIndex:
@@ -169,7 +163,10 @@ class LogIndex:
         self._slot_of = slot_of
         self._firsts: list[Revision] = []  # of the stretches, sorted
         self._stretches: LruCache[Revision, _Stretch] = LruCache(STRETCHES_BYTES_MAX, self._forget)
-        self._decoded: LruCache[int, list[Commit]] = LruCache(DECODED_BYTES_MAX)
+        self._decoded: LruCache[tuple[int, int], list[Commit]] = LruCache(DECODED_BYTES_MAX)
+        """The commits of stretches and of single slots, by their first and last slot."""
+        self._skimmed = Revision(0)
+        """The furthest that a reader has skimmed. Whoever else comes that way builds the index."""
 
     def covers(self, revision: Revision) -> bool:
         return self._stretch_of(revision) is not None
@@ -184,8 +181,12 @@ class LogIndex:
                     return
                 slots = self._slots_from(self._slot_of(Revision(step.last + 1)), None)
                 sample = _sample(slots) if step.is_alone else []
+                if step.last >= self._skimmed and (prefixes := _rare_prefixes(sample, ranges)):
+                    _pass_on(chain(sample, slots), prefixes, step)
+                    self._skimmed = step.last
+                    return
                 if _is_dense(sample, ranges):
-                    _pass_on(chain(sample, slots), step)
+                    _pass_on(chain(sample, slots), (), step)
                     return
                 stretch = self._build(chain(sample, slots), step)
             self._collect(stretch, ranges, step)
@@ -211,76 +212,51 @@ class LogIndex:
         """Advance ``step`` to the end of ``stretch``, or as far as it gets."""
         first, end = stretch.first, min(stretch.last, step.until)
         places = stretch.places_of(ranges)
-        del places[: bisect_left(places, (step.last + 1 - first) << _INDEX_BITS)]
-        slot_commits: list[Commit] = []
-        slot_first = slot_last = 0
-        for offset, same_commit in groupby(places, _INDEX_BITS.__rrshift__):
-            revision = first + offset
-            if revision > end:
-                break
-            if revision > slot_last:
-                decoded = self._commits_of(stretch.slots[bisect_left(stretch.slot_lasts, revision)], step)
-                if decoded is None:
-                    step.last = Revision(revision - 1)
-                    return
-                slot_commits, slot_first, slot_last = decoded, decoded[0].revision, decoded[-1].revision
-            commit = slot_commits[revision - slot_first]
-            if len(changes := commit.changes) > 1:
-                commit = Commit(*commit[:-1], tuple([changes[place & _INDEX_MASK] for place in same_commit]))
-            step.add(commit)
+        del places[: bisect_left(places, (step.last + 1 - first) << INDEX_BITS)]
+        del places[bisect_left(places, (end + 1 - first) << INDEX_BITS) :]
+        whole = self._decoded.get((stretch.slots[0], stretch.slots[-1])) if places else None
+        index = 0
+        while index < len(places):
+            offset = places[index] >> INDEX_BITS
+            if (run := whole or self._commits_of(stretch.slots[offset], step)) is None:
+                step.last = Revision(first + offset - 1)
+                return
+            skipped = run[0].revision - first
+            index, step.bytes_left = pick(run, skipped, places, index, step.bytes_left, step.commits)
+            step.last = step.commits[-1].revision
             if step.bytes_left <= 0:
                 return
         step.last = end
 
     def _commits_of(self, slot: int, step: Step) -> list[Commit] | None:
-        slot_commits = self._decoded.get(slot)
-        if slot_commits is None and step.may_decode:
-            folded = next(self._slots_from(Slot(slot), Slot(slot)))
-            slot_commits = folded.decoded()
-            self._keep(folded, slot_commits, sum([len(commit.changes) for commit in slot_commits]), step)
-        return slot_commits
+        run = self._decoded.get((slot, slot))
+        if run is None and step.may_decode:
+            run, _size = self._decode(self._slots_from(Slot(slot), Slot(slot)), 0, step)
+        return run
 
-    def _keep(self, folded: FoldedSlot, slot_commits: list[Commit], changes: int, step: Step) -> int:
-        """Cache a decoded slot and charge ``step`` for it; return its size."""
-        changes = max(changes, len(slot_commits))
-        size = folded.size + CHANGE_BYTES * changes
-        self._decoded.put(folded.slot, slot_commits, size)
-        step.work += SLOT_WORK + changes + folded.size // BYTES_PER_WORK
-        return size
+    def _decode(self, slots: Iterator[FoldedSlot], until: int, step: Step) -> tuple[list[Commit], int]:
+        """Decode and cache a stretch of ``slots`` at most, and charge ``step``; return the size too."""
+        run, size, work = decode_some(slots, until, STEP_WORK_MAX)
+        self._decoded.put((run[0].slot, run[-1].slot), run, size)
+        step.work += work
+        return run, size
 
     def _build(self, unindexed: Iterator[FoldedSlot], step: Step) -> _Stretch:
         """Index the slots from that of the step's next revision, up to the next stretch at most."""
         following = bisect_right(self._firsts, step.last)
-        last_max = self._firsts[following] - 1 if following < len(self._firsts) else None
-        work_max = step.work + STEP_WORK_MAX
-        keys: list[bytes] = []
-        places: list[int] = []
-        slots, slot_lasts = array("Q"), array("Q")
-        first, decoded_bytes = Revision(0), 0
-        for folded in unindexed:
-            first, count = first or folded.first, len(keys)
-            for commit in (slot_commits := folded.decoded()):
-                place = (commit.revision - first) << _INDEX_BITS
-                for change in commit.changes:
-                    keys.append(change.key)
-                    places.append(place)
-                    place += 1
-            slots.append(folded.slot)
-            slot_lasts.append(folded.last)
-            decoded_bytes += self._keep(folded, slot_commits, len(keys) - count, step)
-            if folded.last == last_max or step.work >= work_max:
-                break
+        until = self._firsts[following] - 1 if following < len(self._firsts) else UINT64_MAX
+        run, decoded_bytes = self._decode(unindexed, until, step)
+        keys, places = keys_and_places(run)
         order = sorted(range(len(keys)), key=keys.__getitem__)
         stretch = _Stretch(
-            first,
-            Revision(slot_lasts[-1]),
+            run[0].revision,
+            run[-1].revision,
             list(map(keys.__getitem__, order)),
             array("Q", map(places.__getitem__, order)),
-            slots,
-            slot_lasts,
+            array("Q", map(attrgetter("slot"), run)),
             decoded_bytes,
         )
-        insort(self._firsts, first)
-        size = STRETCH_BYTES + KEY_BYTES * len(keys) + sum(map(len, keys)) + 16 * len(slots)
-        self._stretches.put(first, stretch, size)
+        insort(self._firsts, stretch.first)
+        size = STRETCH_BYTES + KEY_BYTES * len(keys) + sum(map(len, keys)) + 8 * len(run)
+        self._stretches.put(stretch.first, stretch, size)
         return stretch

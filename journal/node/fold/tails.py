@@ -16,16 +16,16 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from journal.commits import OUTCOME_HEAD, Commit, Interest, accepted_offers, outcome_head
+from journal.commits import Commit, Interest, accepted_offers, outcome_head
 from journal.errors import InvalidRequest, Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture
 from journal.limits import Limits
 from journal.node.fold.key_search import CHANGE_COST, KeySearch
-from journal.node.fold.log_index import FoldedSlot, LogIndex, Ranges, Step
+from journal.node.fold.log_index import LogIndex, Ranges, Step
 from journal.node.fold.watches import Watch, Watches
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
-from journal.storage.log import GONE, LogStore
-from journal.storage.records import OUTCOME, number_key, verify_checksum
+from journal.space.passes import FoldedSlot, read_on, stored_slots
+from journal.storage.log import LogStore
 from journal.types import Revision, Slot
 
 LABELS_MAX = 50_000
@@ -106,14 +106,11 @@ class TailHub:
         """Publish the commits of the slot just folded; return the number of tails notified."""
         if folded.revision == folded.before:
             return 0
-        size = len(entry.value) + len(folded.outcome)
-        offset = size + (self._recent[-1].offset if self._recent else 0)
-        recent = FoldedSlot(
-            folded.slot, folded.first_revision, folded.revision, entry.value, folded.outcome, size, offset
-        )
+        recent = FoldedSlot(folded.slot, folded.first_revision, folded.revision, entry.value, folded.outcome)
+        recent.offset = recent.size + (self._recent[-1].offset if self._recent else 0)
         self._recent.append(recent)
         self._recent_by_slot[folded.slot] = recent
-        self._recent_bytes += size
+        self._recent_bytes += recent.size
         self._trim()
         self._published = folded.revision
         for text, wake in self.mentions.items():
@@ -382,11 +379,8 @@ class TailHub:
                 slot = self._recent[self._position_of(first)].slot
             else:
                 slot = self._space.slots.of_revision(first)
-            for folded in self._slots_from(slot):
-                collected += folded.decoded()[max(0, first - folded.first) :]
-                last, bytes_max = folded.last, bytes_max - folded.size
-                if last >= until or bytes_max <= 0:
-                    break
+            collected, last = read_on(self._slots_from(slot), (), until, bytes_max, 0)
+            del collected[: first - collected[0].revision]
             assert last > after, (after, self._space.revision)
         return TailChunk(first, last, collected)
 
@@ -396,24 +390,8 @@ class TailHub:
         last = last or self._space.applied
         # In a later slot, storage may still hold a value that this node accepted and that was not chosen.
         stored = Slot(min(last, self._flushed, self._recent[0].slot - 1 if self._recent else last))
-        folded = None
-        if first <= stored:
-            outcomes = self._space.reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, stored + 1))
-            try:
-                for slot, entry in enumerate(self._log.values(first, stored), first):
-                    key, raw = next(outcomes, (b"", b""))
-                    if int.from_bytes(key[1:]) != slot:
-                        raise RecordDamaged(number_key(OUTCOME, slot), GONE)
-                    outcome = verify_checksum(key, raw)
-                    _chain, before, after = OUTCOME_HEAD.unpack_from(outcome)
-                    if after > before:
-                        size = len(entry) + len(outcome)
-                        folded = FoldedSlot(Slot(slot), before + 1, after, entry, outcome, size)
-                        yield folded
-            except RecordDamaged:
-                if folded is None:
-                    raise
-                return
+        if first <= stored and not (yield from stored_slots(self._log, self._space.reader, first, stored)):
+            return
         for slot in range(max(first, stored + 1), last + 1):
             if slot in self._recent_by_slot:
                 yield self._recent_by_slot[slot]

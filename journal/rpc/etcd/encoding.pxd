@@ -1,23 +1,7 @@
 # How ``encoding.py`` is compiled: the types of its variables, and the functions that have a form in C as well.
 cimport cython
-from cpython.bytes cimport PyBytes_FromStringAndSize
 
-ctypedef unsigned long long number
-
-
-cdef inline bytes field(char tag, number value):
-    """As ``journal.rpc.etcd.wire.field``."""
-    cdef char encoded[11]
-    cdef int last = 1
-    if not value:
-        return b""
-    encoded[0] = tag
-    while value >= 0x80:
-        encoded[last] = <char> (value | 0x80)
-        value >>= 7
-        last += 1
-    encoded[last] = <char> value
-    return PyBytes_FromStringAndSize(encoded, last + 1)
+include "../fields.pxi"
 
 
 cdef inline (number, number) origin_of(bytes head):
@@ -52,4 +36,7 @@ cpdef tuple measure(object commits, bytes start, bytes end)
     start=bytes, end=bytes, puts=bint, deletes=bint, prev_kv=bint, changes=tuple, events=list, key=bytes,
     value=bytes, create=number, version=number,
 )
-cpdef list events_of(object commit, object wanted, dict heads)
+cdef list _events_of(object commit, object wanted, dict heads)
+
+@cython.locals(events=list, of_commit=list, event=bytes)
+cpdef tuple events_from(list commits, Py_ssize_t index, object wanted, dict heads, long long bytes_max)

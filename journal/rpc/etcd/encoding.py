@@ -1,7 +1,7 @@
 """Hot loops that encode watch events, to the bytes that protobuf would give.
 
 Like ``journal.space.plain``, this source is compiled if possible, with the types in ``encoding.pxd``. Only
-the names imported from ``wire`` when interpreted have a second form, in C.
+the names that are imported when interpreted have a second form, in C.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ except ImportError:
     from journal.space import interpreted as cython
 
 if not cython.compiled:
-    from journal.rpc.etcd.wire import field, origin_of
+    from journal.rpc.etcd.wire import origin_of
+    from journal.rpc.fields import field
 
-IS_COMPILED: Final = bool(cython.compiled)
 _PREFIX_BYTES: Final = len(PREFIX)
 _NO_HEAD: Final = bytes(HEAD_BYTES)
 
@@ -80,7 +80,25 @@ def measure(commits: Sequence[Commit], start: bytes, end: bytes) -> tuple[int, i
     return count, size
 
 
-def events_of(commit: Commit, wanted: Any, heads: dict[tuple[bytes, int], bytes]) -> list[bytes] | None:
+def events_from(
+    commits: list[Commit], index: int, wanted: Any, heads: dict[tuple[bytes, int], bytes], bytes_max: int
+) -> tuple[list[bytes], int]:
+    """Return the events of the commits from ``index`` on, and the next index. Stops after ``bytes_max``, or
+    before a commit that needs a lookup."""
+    events: list[bytes] = []
+    options = tuple(wanted)  # which unpacks faster than a named tuple
+    while index < len(commits) and bytes_max >= 0:
+        of_commit = _events_of(commits[index], options, heads)
+        if of_commit is None:
+            break
+        for event in of_commit:
+            events.append(event)
+            bytes_max -= len(event)
+        index += 1
+    return events, index
+
+
+def _events_of(commit: Commit, wanted: Any, heads: dict[tuple[bytes, int], bytes]) -> list[bytes] | None:
     """Return the events of ``commit`` for the ``WatchSpec`` ``wanted``; None if one needs a lookup.
 
     ``heads`` has all versions that the commit superseded (``Versions.superseded_between``).

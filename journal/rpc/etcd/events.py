@@ -49,6 +49,8 @@ BULK_EVENT_BYTES, BULK_BYTES_MAX = 768, 4 * 1024 * 1024
 BULK_EVENTS_MAX: Final = 20_000
 """Limit on the events of such a chunk, since building pauses only between its commits."""
 BULK_PAUSE_EVENTS: Final = 512
+BULK_PIECES: Final = 64
+"""The events that are built in bulk are handed on in pieces, this many to a full response."""
 
 
 class WatchSpec(NamedTuple):
@@ -86,7 +88,7 @@ class Response(NamedTuple):
     first: Revision
     last: Revision
     events: list[bytes]
-    """Each is a ``WatchResponse`` with events of one revision. Protobuf merges concatenated messages."""
+    """Each is a ``WatchResponse`` with some of the events. Protobuf merges concatenated messages."""
     size: int
     fragment: bool
     """True if the next response has more events of revision ``last``."""
@@ -122,24 +124,27 @@ class _Latest:
         return record
 
 
-def _in_bulk(
-    wanted: WatchSpec, commits: list[Commit], heads: Heads
-) -> Generator[tuple[Revision, bytes | None], None, int]:
+_Piece = tuple[Revision, Revision, bytes]
+"""Encoded events, of the revisions from the first to the second."""
+
+
+def _in_bulk(wanted: WatchSpec, commits: list[Commit], heads: Heads) -> Generator[_Piece | None, None, int]:
     """Yield the events of the commits up to the first that needs a lookup; return its index."""
-    count = 0
-    for index, commit in enumerate(commits):
-        events = encoding.events_of(commit, wanted, heads)
-        if events is None:
-            return index
-        if wanted.fragment:
-            yield from zip(repeat(commit.revision), events)
+    start = count = 0
+    piece_bytes = 0 if wanted.fragment else MESSAGE_BYTES // BULK_PIECES
+    while True:
+        events, end = encoding.events_from(commits, start, wanted, heads, piece_bytes)
+        if end == start:
+            return start
+        first, last, start = commits[start].revision, commits[end - 1].revision, end
+        if wanted.fragment:  # all are of the last revision
+            yield from zip(repeat(last), repeat(last), events)
         elif events:
-            yield commit.revision, b"".join(events)
+            yield first, last, b"".join(events)
         count += len(events)
         if count >= BULK_PAUSE_EVENTS:
             count = 0
-            yield commit.revision, None
-    return len(commits)
+            yield None
 
 
 class Events:
@@ -164,14 +169,15 @@ class Events:
         events: list[bytes] = []
         first = last = Revision(0)
         size, is_whole = 0, True
-        for revision, event in self._events(wanted, cursor, chunk):
-            if event is None:
+        for piece in self._events(wanted, cursor, chunk):
+            if piece is None:
                 yield None
                 continue
+            earliest, revision, event = piece
             if size >= MESSAGE_BYTES and (wanted.fragment or revision != last):
                 yield Response(first, last, events, size, fragment=revision == last)
                 events, size, is_whole = [], 0, False
-            first, last = first if events else revision, revision
+            first, last = first if events else earliest, revision
             events.append(event)
             size += len(event)
             if size > RESPONSE_BYTES_MAX:
@@ -180,9 +186,7 @@ class Events:
         if events:
             yield Response(first, last, events, size, fragment=False, seen=cursor.revision if is_whole else 0)
 
-    def _events(
-        self, wanted: WatchSpec, cursor: Cursor, chunk: TailChunk
-    ) -> Iterator[tuple[Revision, bytes | None]]:
+    def _events(self, wanted: WatchSpec, cursor: Cursor, chunk: TailChunk) -> Iterator[_Piece | None]:
         (start, end), wanted_first, puts, deletes, prev_kv, _fragment = wanted
         # The caller may stop at any event, and read again from any revision of the chunk.
         seen, cursor.revision = cursor.revision if cursor.revision < chunk.first else 0, 0
@@ -210,7 +214,7 @@ class Events:
                         self._work = 0
                         self._space.versions.trim()
                         if latest is not None:
-                            yield revision, None
+                            yield None
                     if latest is None and (
                         seen == revision or not (latest := self._latest.pop((wanted.span, prev_kv, seen)))
                     ):
@@ -220,7 +224,7 @@ class Events:
                     latest.pop(key)
                 seen = revision
                 if event:
-                    yield revision, event
+                    yield revision, revision, event
         cursor.revision = seen
         if latest and latest.records and latest.size <= LATEST_BYTES_MAX:
             self._latest.put((wanted.span, prev_kv, seen), latest, latest.size)
@@ -233,11 +237,17 @@ class Events:
         first, last = commits[0].revision, commits[-1].revision
         if first < wanted.first or first <= self._space.compacted:
             return None
+        samples = commits[0], commits[len(commits) // 2], commits[-1]
+        if all(self._is_cached(commit, wanted.prev_kv) for commit in samples):
+            return None  # another watch has built these events by key, and may have tried this read
         bytes_max = min(BULK_EVENT_BYTES * count + 2 * size, BULK_BYTES_MAX)
         try:
             return self._space.versions.superseded_between(first, last, bytes_max)
         except RecordDamaged:  # perhaps of a key that the watch does not need
             return None
+
+    def _is_cached(self, commit: Commit, prev_kv: bool) -> bool:
+        return any((commit.revision, change.key, prev_kv) in self._young for change in commit.changes)
 
     def _build(self, revision: Revision, change: Change, prev_kv: bool, latest: _Latest) -> bytes:
         """Encode and cache the event for ``change``; empty if there is none. Updates ``latest``."""

@@ -3,27 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
 from io import BytesIO
 from itertools import pairwise
-from typing import Final
 
 from journal.rpc.etcd.view import Row, add_all
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space.record import CREATED, HEAD, VERSION
-
-VARINTS_MAX: Final = 4_096
-"""Size of the cache of encoded numbers. Lengths and versions recur."""
-
-
-@lru_cache(VARINTS_MAX)
-def field(tag: int, number: int) -> bytes:
-    """Return a tag and a number or length as a varint; nothing for 0. ``encoding.pxd`` has a copy in C."""
-    encoded = bytearray((tag,))
-    while number >= 0x80:
-        encoded.append(number & 0x7F | 0x80)
-        number >>= 7
-    return bytes(encoded) + b"%c" % number if number else b""
 
 
 def origin_of(head: bytes) -> tuple[int, int]:

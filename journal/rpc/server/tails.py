@@ -28,6 +28,7 @@ from journal.rpc.codec import pack_record
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import Edge, Writer
 from journal.rpc.server.runs import Run, Runs
+from journal.rpc.server.tail_encoding import CHANGE_BYTES, fitting, typed_changes, typed_commits
 from journal.types import Revision
 
 if TYPE_CHECKING:
@@ -49,8 +50,7 @@ client that receives nothing eventually considers the node dead (``ClientConfig.
 QUEUED_SILENCE_S = 1.0
 """A tail that waits this long for read time is sent an empty message, so that no client times out."""
 _SNAPSHOT_KEYS = 500
-_CHANGE_BYTES = 16
-"""Estimated size of an encoded change without its key and value."""
+_PART_TAG = pb.TailMessage.PART_FIELD_NUMBER << 3 | 2
 
 
 class Piece(NamedTuple):
@@ -293,9 +293,7 @@ def checked_interest(request: pb.TailRequest) -> Interest:
 
 def _encode(chunk: TailChunk, content: _Content, bytes_max: int) -> Iterator[Piece]:
     """Yield the commits of a chunk for as many messages as are needed; none if the filter hides all."""
-    batch: list[Commit] = []
     wanted, form, _searches, application = content
-    size, packed = 0, form is _Form.PACKED
     commits = wanted.of(chunk.commits)  # an unfiltered tail gets even a commit that changed nothing
     if application:
         commits = [
@@ -304,28 +302,22 @@ def _encode(chunk: TailChunk, content: _Content, bytes_max: int) -> Iterator[Pie
             else commit._replace(client=b"", sequence=0, label="")
             for commit in commits
         ]
-    for commit in commits:
-        weight = 64 + len(commit.label)
-        for key, value, _lease in commit.changes:
-            weight += len(key) + len(value or b"") + _CHANGE_BYTES
-        if size + weight > bytes_max:
-            if batch:
-                yield Piece(Revision(commit.revision - 1), _body(batch, packed))
-                batch, size = [], 0
-            if weight > bytes_max and form is _Form.IN_PARTS:
-                *parts, rest = _parts(commit.changes, bytes_max)
-                for part in parts:
-                    body = pb.TailMessage(part=map(_typed, part)).SerializeToString()
-                    yield Piece(Revision(commit.revision - 1), body)
-                commit = commit._replace(changes=tuple(rest))
-        batch.append(commit)
-        size += weight
-    if batch:
-        yield Piece(chunk.last, _body(batch, packed))
+    start = 0
+    while start < len(commits):
+        end = fitting(commits, start, bytes_max)
+        batch = commits[start : max(end, start + 1)]
+        if end == start and form is _Form.IN_PARTS:
+            *parts, rest = _parts(batch[0].changes, bytes_max)
+            for part in parts:
+                yield Piece(Revision(batch[0].revision - 1), typed_changes(_PART_TAG, part))
+            batch = [batch[0]._replace(changes=tuple(rest))]
+        start += len(batch)
+        last = Revision(commits[start].revision - 1) if start < len(commits) else chunk.last
+        yield Piece(last, _packed(batch) if form is _Form.PACKED else typed_commits(batch))
 
 
 def _size(change: Change) -> int:
-    return len(change.key) + len(change.value or b"") + _CHANGE_BYTES
+    return len(change.key) + len(change.value or b"") + CHANGE_BYTES
 
 
 def _parts(changes: Sequence[Change], bytes_max: int) -> list[list[Change]]:
@@ -340,26 +332,9 @@ def _parts(changes: Sequence[Change], bytes_max: int) -> list[list[Change]]:
     return parts
 
 
-def _typed(change: Change) -> pb.Change:
-    return pb.Change(key=change.key, value=change.value, lease=change.lease)
-
-
-def _body(batch: list[Commit], packed: bool) -> bytes:
-    if packed:  # the fields of ``Commit`` and ``Change`` are in the order of ``TailMessage.packed``
-        return pb.TailMessage(packed=msgpack.packb(batch)).SerializeToString()
-    commits = [
-        pb.Commit(
-            revision=commit.revision,
-            slot=commit.slot,
-            time_ms=commit.time_ms,
-            client=commit.client,
-            sequence=commit.sequence,
-            label=commit.label,
-            changes=map(_typed, commit.changes),
-        )
-        for commit in batch
-    ]
-    return pb.TailMessage(commits=commits).SerializeToString()
+def _packed(batch: Sequence[Commit]) -> bytes:
+    """The fields of ``Commit`` and ``Change`` are in the order of ``TailMessage.packed``."""
+    return pb.TailMessage(packed=msgpack.packb(batch)).SerializeToString()
 
 
 # -- waiting ------------------------------------------------------------------------------------

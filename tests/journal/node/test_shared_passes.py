@@ -9,6 +9,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from journal import decoding
 from journal.commits import commits, interest
 from journal.errors import RecordDamaged, RevisionCompacted
 from journal.node.fold import log_index, tails
@@ -19,6 +20,7 @@ from journal.rpc.etcd import encoding, events, keys
 from journal.rpc.etcd.events import Cursor, Events, WatchSpec
 from journal.rpc.etcd.view import fill
 from journal.rpc.pb import etcd_pb2 as pb
+from journal.space import older, passes
 from journal.storage.log import LogStore
 from journal.storage.records import ACCEPTED, HISTORY, OUTCOME, number_key
 from journal.types import Ballot
@@ -28,6 +30,18 @@ from tests.support.journal.interpreted import interpret
 KEYS = [b"etcd/" + key for key in (b"a", b"a\0", b"a/1", b"a/2", b"b", b"b/1", b"c", b"rare")] + [b"other"]
 WEIGHTS = [4, 2, 4, 4, 2, 2, 1, 0.2, 8]
 ENCODINGS = [encoding, interpret(encoding)]
+
+
+def interpret_passes(monkeypatch) -> None:
+    """Make tails run the interpreted form of ``passes`` and ``decoding``."""
+    decoder, reader = interpret(decoding), interpret(passes)
+    for name in ("Change", "Commit", "_Recreation"):
+        setattr(decoder, name, getattr(decoding, name))
+    reader.commits = decoder.commits
+    for module in (tails, log_index, older):
+        for name, function in vars(module).items():
+            if getattr(function, "__module__", "") == passes.__name__:
+                monkeypatch.setattr(module, name, getattr(reader, name))
 
 
 class Journal:
@@ -161,8 +175,11 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (events, "BULK_EVENT_BYTES", [768, 10**6]),
         (events, "encoding", ENCODINGS),
         (log_index, "SAMPLE_CHANGES", [1, 64]),
+        (log_index, "SKIM_BYTES_MAX", [0, 10**6]),
     ):
         monkeypatch.setattr(module, name, rng.choice(values))
+    if seed % 4 > 1:
+        interpret_passes(monkeypatch)
     journal, readers = Journal(rng.choice([0, 2000, 10**6])), []
 
     def write() -> None:
@@ -206,8 +223,8 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
 
 
 @pytest.mark.parametrize("family", [ACCEPTED, OUTCOME])
-@pytest.mark.parametrize("damaged", [None, b"garbage"])
-@pytest.mark.parametrize("prefixes", [[], [b"k"]])
+@pytest.mark.parametrize("damaged", [None, b"", b"garbage"])
+@pytest.mark.parametrize("prefixes", [[], [b"k"], [b"skimmed"]])
 def test_tail_stops_at_a_damaged_slot_instead_of_skipping_it(family, damaged, prefixes) -> None:
     journal = Journal()
     for _ in range(9):
@@ -215,15 +232,17 @@ def test_tail_stops_at_a_damaged_slot_instead_of_skipping_it(family, damaged, pr
     journal.flush()
     journal.world.storage.write_now([(number_key(family, 4), damaged)], sync=True)
     watch = journal.watch(prefixes)
+    journal.hub._log.on_damage = on_damage = Mock()
     with pytest.raises(RecordDamaged):
         journal.catch_up([watch])
     assert watch.first <= 4
+    assert on_damage.called == (family == ACCEPTED)
 
 
 @pytest.fixture
 def decode(monkeypatch) -> Mock:
     """Counts the slots that are decoded for tails."""
-    monkeypatch.setattr(log_index, "commits", spy := Mock(wraps=commits))
+    monkeypatch.setattr(passes, "commits", spy := Mock(wraps=commits))
     return spy
 
 
@@ -254,11 +273,26 @@ def test_tails_that_arrive_one_after_another_skip_the_indexed_log_in_one_step(mo
     monkeypatch.setattr(log_index, "STEP_WORK_MAX", 100)
     monkeypatch.setattr(log_index, "DECODED_BYTES_MAX", 0)
     journal = restarted(200, lambda slot: [b"%d/key" % slot])
+    monkeypatch.setattr(log_index, "SKIM_BYTES_MAX", 10_000)
+    assert journal.catch_up([journal.watch([b"none"])])[1] > 10, "a step skims a bounded part of the log"
+    assert not decode.called
     assert journal.catch_up([journal.watch([b"none"])])[1] > 10, "a step decodes a bounded part of the log"
     decode.reset_mock()
     for slot in range(50, 70):
         assert journal.catch_up([journal.watch([b"%d/" % slot], after=slot - 50)]) == ([[slot + 1]], 1)
     assert decode.call_count == 20
+
+
+@pytest.mark.parametrize(
+    "span", [(b"own/1", b"own/2"), (b"own/1", b"own/1\0"), (b"own/0", b"own/5"), (b"own/", b"own0")]
+)
+def test_first_lone_tail_decodes_only_the_slots_that_spell_out_its_keys(decode, span) -> None:
+    journal = restarted(100, lambda slot: [b"own/1" if slot % 50 == 9 else b"else"])
+    journal.offer(Offer((DeleteRange(b"o", b"p"),)))  # only the outcome names the key
+    journal.restart()
+    watch = journal.hub.watch(interest([b"own/"]), lambda: None, 0, [span])
+    assert journal.catch_up([watch]) == ([[10, 60, 101]], 1)
+    assert decode.call_count == 3
 
 
 @pytest.mark.parametrize("wanted", [{"exact": [b"own/100"]}, {"prefixes": [b"own/"]}])
@@ -354,6 +388,11 @@ def test_lone_watch_that_receives_everything_looks_up_no_key_and_fills_no_cache(
     assert not journal.hub._index._decoded.bytes
 
 
+def test_events_that_are_built_in_bulk_are_handed_on_in_few_pieces() -> None:
+    (response,) = receive(restarted(100, lambda slot: [b"etcd/%d" % slot]), 3)
+    assert (response.first, response.last, len(response.events)) == (4, 100, 1)
+
+
 def test_watch_with_prev_kv_looks_up_no_key_while_all_keys_are_new() -> None:
     journal = restarted(10, lambda slot: [b"etcd/%d/%d" % (slot, key) for key in range(10)])
     receive(journal, 0, prev_kv=True)
@@ -385,6 +424,18 @@ def test_watch_does_without_the_superseded_versions_of_other_keys_if_large_or_da
         journal.world.storage.write_now([(number_key(HISTORY, 2) + b"other", b"garbage")], sync=True)
     receive(journal, 1)
     assert journal.lookups == 40
+
+
+def test_watches_of_the_same_keys_try_only_once_to_read_superseded_versions_that_are_too_large() -> None:
+    journal = Journal()
+    journal.offer(Offer((Put(b"other", bytes(100_000)),)))
+    journal.offer(Offer((Delete(b"other"), *[Put(b"etcd/%d" % key, b"") for key in range(40)])))
+    journal.restart()
+    versions = journal.space.versions
+    with patch.object(versions, "superseded_between", wraps=versions.superseded_between) as read:
+        receive(journal, 1)
+        receive(journal, 1)
+    assert read.call_count == 1
 
 
 def test_watch_does_not_skip_a_deletion_whose_history_record_is_lost() -> None:

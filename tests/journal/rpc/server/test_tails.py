@@ -26,6 +26,7 @@ from journal.rpc.http2.client import STREAM_WINDOW_BYTES
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import runs, send_budget, shares, tails
 from journal.rpc.server.edge import EdgeLimits
+from journal.space import passes
 from journal.types import Revision
 from journal.util.transports import BUILTIN
 from tests.journal.rpc.harness import Default, Served, batch, builtin_in_ci, guest, served
@@ -540,7 +541,7 @@ async def test_low_traffic_tail_skips_non_matching_history_and_gets_only_matchin
     async with served() as here:
         for key in (b"own/1", b"other", b"other"):
             await here.put(key)
-        monkeypatch.setattr(log_index, "commits", decode := Mock(wraps=log_index.commits))
+        monkeypatch.setattr(passes, "commits", decode := Mock(wraps=passes.commits))
         quiet = {"progress_interval_s": 600, "is_quiet": True}
         async with here.connection.tail(1, [b"own/"], **quiet) as tail:
             assert await read_to(tail, 3, after=1) == [] and not decode.called

@@ -1,0 +1,9 @@
+# How ``decoding.py`` is compiled: the types of its variables.
+cimport cython
+
+
+@cython.locals(results=dict, slot_commits=list, batch_index=Py_ssize_t, index=Py_ssize_t)
+cpdef list commits(object slot, object entry, object outcome)
+
+@cython.locals(changes=dict, deleted=list)
+cdef tuple _changes(object mutations, object batch, object offer, dict results)

@@ -1,0 +1,218 @@
+"""Hot loops of a pass over the past: the log's slots, and the versions that they superseded. PURE.
+
+In a quiet journal each offer has a slot to itself, so a reader that catches up pays for these loops with
+every event. Like ``plain``, this source is compiled if possible, with the types in ``passes.pxd``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from typing import Any, Final
+
+import msgpack
+
+from journal.commits import Commit, commits
+from journal.errors import RecordDamaged
+from journal.space.record import HEAD_BYTES
+from journal.storage import Reader
+from journal.storage.checksum import crc32
+from journal.storage.log import BALLOT_BYTES, GONE, LogStore
+from journal.storage.records import ACCEPTED, ENDED, OUTCOME, number_key, verify_checksum
+from journal.types import Revision, Slot
+
+try:
+    import cython
+except ImportError:
+    from journal.space import interpreted as cython
+
+if not cython.compiled:
+    from journal.storage.records import number_at
+
+INDEX_BITS: Final = 32
+"""The *place* of a change is its commit's index in a run, shifted left by this, plus its index there."""
+SLOT_WORK, BYTES_PER_WORK = 8, 512
+"""The work of decoding a slot, beside 1 for each change."""
+CHANGE_BYTES: Final = 350
+"""Python's memory overhead for a decoded change."""
+SKIP_BYTES: Final = 512
+"""Skipping a slot costs as much as skipping this many more bytes of it."""
+RECORD_BYTES: Final = 256
+"""Reading one more record of superseded versions costs as much as this many more bytes of it."""
+_NO_RECORD: Final = b"", b""
+
+
+class FoldedSlot:
+    """A slot that made the revisions ``first`` to ``last``: its log entry and the fold's recorded results."""
+
+    __slots__ = ("_commits", "entry", "first", "last", "offset", "outcome", "size", "slot")
+
+    def __init__(self, slot: Slot, first: Revision, last: Revision, entry: bytes, outcome: bytes) -> None:
+        self.slot, self.first, self.last = slot, first, last
+        self.entry, self.outcome = entry, outcome
+        self.size = len(entry) + len(outcome)
+        """The outcome counts too: a small entry may compute large values."""
+        self.offset = 0
+        """In the buffer of recent slots: the total size of all slots given to tails so far, with this one."""
+        self._commits: list[Commit] | None = None
+
+    def decoded(self) -> list[Commit]:
+        if self._commits is None:
+            self._commits = commits(self.slot, self.entry, self.outcome)
+        return self._commits
+
+    def mentions(self, texts: tuple[bytes, ...]) -> bool:
+        """Return False only if no changed key contains any of ``texts``. Decodes nothing: each such key is
+        spelled out in the entry or, if the fold found it, in the outcome."""
+        for text in texts:  # noqa: SIM110 (a generator cannot be compiled here)
+            if self.entry.find(text) >= 0 or self.outcome.find(text) >= 0:  # ``in`` costs twice as much
+                return True
+        return False
+
+
+def stored_slots(log: LogStore, reader: Reader, first: int, last: int) -> Generator[FoldedSlot, None, bool]:
+    """Yield the stored slots from ``first`` to ``last`` that made revisions; return whether those were all.
+
+    They end early at a damaged one, and raise ``RecordDamaged`` if there was none before it.
+    """
+    entries = log.records(Slot(first), Slot(last))
+    outcomes = reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last + 1))
+    folded = None
+    try:
+        for slot in range(first, last + 1):
+            if (following := _next_slot(slot, entries, outcomes)) is not None:
+                yield (folded := following)
+    except RecordDamaged as error:
+        if error.key.startswith(ACCEPTED):
+            log.on_damage(error)
+        if folded is None:
+            raise
+        return False
+    return True
+
+
+def _next_slot(
+    slot: Any, entries: Iterator[tuple[bytes, bytes]], outcomes: Iterator[tuple[bytes, bytes]]
+) -> FoldedSlot | None:
+    entry = _next_payload(entries, ACCEPTED, slot)[BALLOT_BYTES:]
+    outcome = _next_payload(outcomes, OUTCOME, slot)
+    before: Any = number_at(outcome, 32, 8)  # see ``OUTCOME_HEAD``
+    after: Any = number_at(outcome, 40, 8)
+    return FoldedSlot(slot, before + 1, after, entry, outcome) if after > before else None
+
+
+def _next_payload(records: Iterator[tuple[bytes, bytes]], family: bytes, slot: int) -> bytes:
+    key, raw = next(records, _NO_RECORD)
+    if len(key) != 9 or number_at(key, 1, 8) != slot:
+        raise RecordDamaged(number_key(family, slot), GONE)
+    return _payload(key, raw)
+
+
+def _payload(key: bytes, raw: bytes) -> bytes:
+    """As ``verify_checksum``, which is left to describe the damage."""
+    payload = raw[4:]
+    if len(raw) < 4 or crc32(payload, crc32(key)) != number_at(raw, 0, 4):
+        return verify_checksum(key, raw)
+    return payload
+
+
+def read_on(
+    slots: Iterable[FoldedSlot], texts: tuple[bytes, ...], until: int, bytes_max: int, skipped_max: int
+) -> tuple[list[Commit], Revision]:
+    """Return the commits of ``slots``, of which there must be one, and the last revision covered.
+
+    Skips those that mention none of ``texts``, if there are any. Stops after the slot of revision ``until``,
+    or once ``bytes_max`` are decoded or ``skipped_max`` skipped.
+    """
+    collected: list[Commit] = []
+    for folded in slots:
+        if not texts or folded.mentions(texts):
+            collected += folded.decoded()
+            bytes_max -= folded.size
+        else:
+            skipped_max -= SKIP_BYTES + folded.size
+        if folded.last >= until or bytes_max <= 0 or skipped_max < 0:
+            break
+    return collected, folded.last
+
+
+def decode_some(slots: Iterable[FoldedSlot], until: int, work_max: int) -> tuple[list[Commit], int, int]:
+    """Decode ``slots`` up to that of revision ``until``, or until ``work_max`` is done. Return their commits,
+    the memory that those take, and the work."""
+    collected: list[Commit] = []
+    size = work = 0
+    for folded in slots:
+        changes = 0
+        for commit in folded.decoded():
+            collected.append(commit)
+            changes += len(commit[6]) or 1
+        size += folded.size + CHANGE_BYTES * changes
+        work += SLOT_WORK + changes + folded.size // BYTES_PER_WORK
+        if folded.last >= until or work >= work_max:
+            break
+    return collected, size, work
+
+
+def keys_and_places(run: list[Commit]) -> tuple[list[bytes], list[int]]:
+    """Return the key and the place of each change in a ``run`` of consecutive commits."""
+    keys, places = [], []
+    for offset, commit in enumerate(run):
+        place = offset << INDEX_BITS
+        for change in commit[6]:
+            keys.append(change[0])
+            places.append(place)
+            place += 1
+    return keys, places
+
+
+def pick(
+    run: list[Commit], skipped: int, places: list[int], index: int, bytes_max: int, picked: list[Commit]
+) -> tuple[int, int]:
+    """Append to ``picked`` the commits at the sorted ``places`` from ``index`` on, with only those changes.
+
+    ``run`` lacks the first ``skipped`` commits of the run that the places refer to. Stops at its end, or
+    after ``bytes_max``. Returns the next index and the bytes left.
+    """
+    while index < len(places) and bytes_max > 0:
+        offset = places[index] >> INDEX_BITS
+        if offset - skipped >= len(run):
+            break
+        commit, changes = run[offset - skipped], []
+        while index < len(places) and (place := places[index]) >> INDEX_BITS == offset:
+            change = commit[6][place - (offset << INDEX_BITS)]
+            changes.append(change)
+            bytes_max -= 64 + len(change[0]) + len(change[1] or b"")
+            index += 1
+        picked.append(commit if len(changes) == len(commit[6]) else Commit(*commit[:6], tuple(changes)))
+    return index, bytes_max
+
+
+def page_fields(key: bytes, sealed: bytes) -> tuple[int, int, list[bytes], list[int], list[bytes]]:
+    """Decode a stored record to the fields of an ``older.Page``. Raises ``RecordDamaged``."""
+    try:
+        floor, size, keys, ends, heads = msgpack.unpackb(_payload(key, sealed))
+        if not len(keys) == len(ends) == len(heads):
+            raise ValueError("its columns differ in length")
+    except (ValueError, TypeError) as error:
+        raise RecordDamaged(key, f"it does not decode: {error}") from error
+    return floor, size, keys, ends, heads
+
+
+def heads_in(records: Iterable[tuple[bytes, bytes]], bytes_max: int) -> dict[tuple[bytes, int], bytes] | None:
+    """Return the ``older.Heads`` of stored pages and whole versions; None if they cost over ``bytes_max``."""
+    affordable = []
+    for record in records:
+        bytes_max -= RECORD_BYTES + len(record[1])
+        if bytes_max < 0:
+            return None
+        affordable.append(record)
+    by_end = {}
+    for key, raw in affordable:
+        if key.startswith(ENDED):
+            _floor, _size, keys, ends, heads = page_fields(key, raw)
+            for index in range(len(keys)):
+                by_end[keys[index], ends[index]] = heads[index]
+        elif len(head := _payload(key, raw)[:HEAD_BYTES]) < HEAD_BYTES:
+            raise RecordDamaged(key, "it is too short to hold a version")
+        else:
+            by_end[key[9:], number_at(key, 1, 8)] = head
+    return by_end
