@@ -34,9 +34,10 @@ from cluster.state import At, ClusterState
 from cluster.update import change
 from journal.offers import Offer
 from journal.types import Revision
+from journal.util.text import counted
 from schedulers.pools.changes import MACHINES_PER_OFFER_MAX, Changes, offer_of
 from schedulers.pools.explain import obstacles, why_there
-from schedulers.pools.members import Census, counted
+from schedulers.pools.members import Census
 from schedulers.pools.outlook import Forecast, Outlook
 
 PROVIDER_WAIT_S = 3.0

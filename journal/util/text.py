@@ -8,6 +8,15 @@ _JOINERS = "\u200c\u200d"
 """Zero-width joiners and non-joiners. They occur in Persian words and many emoji, and are harmless."""
 
 
+def plural(count: int, noun: str) -> str:
+    return noun if count == 1 else f"{noun}s"
+
+
+def counted(count: int, noun: str) -> str:
+    """Return such as "1 node" or "3 nodes"."""
+    return f"{count} {plural(count, noun)}"
+
+
 def printable(text: str, keep: str = "") -> str:
     """Return ``text`` with non-printable characters escaped: control characters, line breaks and
     bidirectional overrides. Characters in ``keep`` are left unchanged."""

@@ -11,7 +11,8 @@ from cluster.pools.providers import providers_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import MachineState
 from cluster.storage.log_homes import HANDOVER_S_MAX
-from schedulers.pools.members import Census, Member, counted
+from journal.util.text import counted
+from schedulers.pools.members import Census, Member
 from schedulers.pools.outlook import Outlook
 
 

@@ -24,10 +24,6 @@ from schedulers.losses import recovery_s
 from schedulers.service.view import goal_of
 
 
-def counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"
-
-
 @dataclass(frozen=True, slots=True, eq=False)
 class Member:
     name: str

@@ -16,8 +16,9 @@ from cluster.records import StrategyType
 from cluster.state import TaskView
 from cluster.storage.volumes import as_service_runs
 from journal.util.lazy import dataclass
+from journal.util.text import counted
 from schedulers.job.pending import Unplaceable, definition_of, need_of_run
-from schedulers.pools.members import Census, Member, Pool, counted
+from schedulers.pools.members import Census, Member, Pool
 from schedulers.pools.packing import Packing, Tally
 from schedulers.pools.waiting import waiting
 

@@ -22,8 +22,9 @@ from cluster.records import InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import InstanceView
 from journal.util.lazy import dataclass
+from journal.util.text import counted
 from schedulers.job.pending import PendingRequest
-from schedulers.pools.members import Census, Pool, counted
+from schedulers.pools.members import Census, Pool
 from schedulers.pools.sketch import Sketch
 
 NOT_COUNTED_MAX = 10

@@ -33,6 +33,7 @@ from journal.rpc.client.connector import new_connector
 from journal.status import NodeStatus
 from journal.types import NodeId
 from journal.util.files import sync_path
+from journal.util.text import counted
 from synod.admin.members import ensure, promote, settled
 from synod.chaos.clients import ClientFailed, ClientProcess
 from synod.chaos.disk import SmallDisk
@@ -576,7 +577,7 @@ class Harness:
             if trio.current_time() > started + timeout_s:
                 states = {n: f"{s.role} {s.ballot} {s.health}" for n, s in sorted(self.statuses.items())}
                 raise NoProgress(
-                    f"{accepted - baseline} offers acknowledged in {timeout_s:g} s {when}; "
+                    f"{counted(accepted - baseline, 'offer')} acknowledged in {timeout_s:g} s {when}; "
                     f"the nodes report {states}"
                 )
             await trio.sleep(0.05)

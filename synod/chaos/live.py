@@ -169,7 +169,7 @@ def _summary(result: RunResult) -> str:
         return f"VIOLATED: {result.problems[0]}"
     counts = result.counts
     names = ("accepted", "rejected", "unknown", "reads", "keep-alives")
-    return "no violations (" + ", ".join(f"{counts.get(name, 0)} {name}" for name in names) + ")"
+    return "no violations (" + ", ".join(f"{name}: {counts.get(name, 0)}" for name in names) + ")"
 
 
 async def _show(live: Live) -> None:
@@ -188,7 +188,7 @@ def _screen(live: Live) -> RenderableType:
     elapsed = time.monotonic() - live.began
     head = Text.assemble(
         ("chaos ", "bold"),
-        f"seed {live.seed} · {elapsed:.0f} s · {live.offers:,} offers acknowledged · ",
+        f"seed {live.seed} · {elapsed:.0f} s · offers acknowledged: {live.offers:,} · ",
         f"episode {len(live.episodes) + 1}: {live.phase}",
     )
     nodes = Table(box=None, pad_edge=False)

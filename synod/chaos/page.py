@@ -10,6 +10,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
+from journal.util.text import counted, plural
 from synod.chaos import timeline as timelines
 from synod.chaos.tables import duration, facts, faults_table, kinds_table, rules_table
 from synod.chaos.timeline import OUTCOMES, Timeline, percentile
@@ -74,7 +75,8 @@ def page(about: dict[str, Any], timeline: Timeline) -> str:
         "<!doctype html><html lang='en'><meta charset='utf-8'><title>",
         f"Synod chaos, seed {about['seed']}: {word.lower()}</title><style>{STYLE}</style>",
         f"<h1>Synod chaos <span class='verdict {style}'>{word}</span></h1>",
-        f"<div>{about['nodes']} nodes, seed {about['seed']}, {about['rounds']} rounds of faults in ",
+        f"<div>{counted(about['nodes'], 'node')}, seed {about['seed']},",
+        f" {counted(about['rounds'], 'round')} of faults in ",
         f"{timeline.seconds:.0f} s. Reproduce: <code>{escape(about['again'])}</code></div>",
         _facts(about, timeline),
     ]
@@ -87,6 +89,10 @@ def page(about: dict[str, Any], timeline: Timeline) -> str:
     return "".join(parts)
 
 
+def _figure(count: int, noun: str, rest: str = "") -> tuple[str, str]:
+    return f"{count:,}", plural(count, noun) + rest
+
+
 def _facts(about: dict[str, Any], timeline: Timeline) -> str:
     latencies = timeline.latencies_s
     counts = about["counts"]
@@ -94,18 +100,18 @@ def _facts(about: dict[str, Any], timeline: Timeline) -> str:
     elections = max(0, len([1 for state, _ballot in led if state == "leader"]) - 1)
     return facts(
         [
-            (f"{counts.get('offers', 0):,}", "offers"),
+            _figure(counts.get("offers", 0), "offer"),
             (f"{counts.get('accepted', 0):,}", "acknowledged"),
             (f"{counts.get('rejected', 0):,}", "rejected, each reason checked"),
             (f"{counts.get('unknown', 0):,}", "indeterminate"),
-            (f"{counts.get('reads', 0):,}", "reads checked"),
-            (f"{counts.get('keep-alives', 0):,}", "keep-alives checked"),
+            _figure(counts.get("reads", 0), "read", " checked"),
+            _figure(counts.get("keep-alives", 0), "keep-alive", " checked"),
             (duration(percentile(latencies, 0.5)), "median latency"),
             (duration(percentile(latencies, 0.99)), "p99 latency"),
             (f"{timeline.longest_gap_s:.1f} s", "longest time without an acknowledgement"),
             (f"{max(timeline.recoveries_s, default=0.0):.1f} s", "slowest recovery"),
             (f"{_peak_rss_mib(timeline):.0f} MiB", "peak node memory"),
-            (f"{elections}", "leader changes"),
+            _figure(elections, "leader change"),
         ]
     )
 

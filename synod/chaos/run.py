@@ -23,6 +23,7 @@ from typing import Any
 import trio
 
 from journal.util.lazy import dataclass
+from journal.util.text import counted
 from journal.util.transports import BUILTIN, GRPCIO, TRANSPORT_VARIABLE, TRANSPORTS
 from synod.chaos import faults
 from synod.chaos.disk import SmallDisk
@@ -160,7 +161,10 @@ def _parse(arguments: list[str]) -> Options:
 
 def _run_inside(options: Options) -> int:
     options.folder.mkdir(parents=True, exist_ok=True)
-    print(f"chaos: seed {options.seed}, {options.nodes} nodes, {options.seconds:g} s; {options.folder}")
+    print(
+        f"chaos: seed {options.seed}, {counted(options.nodes, 'node')}, {options.seconds:g} s;"
+        f" {options.folder}"
+    )
     sys.stdout.flush()
     nodes = list(range(1, options.nodes + 1))
     network = Network(nodes)

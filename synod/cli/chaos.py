@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shlex
 import shutil
 import signal
-import subprocess
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -20,6 +20,14 @@ NOT_CHECKED = (
     "not checked: what the command read, and whether each write that was acknowledged to it is in the"
     " history. Its calls are not recorded, so it must check those itself."
 )
+START_ERRORS = {
+    errno.ENOEXEC: "expected a program, or a script with a first line such as #!/bin/sh",
+    errno.ENOENT: "its interpreter does not exist; check its #! line, and its line endings",
+}
+
+
+class _CannotStart(Exception):
+    """The command exists, but the kernel refuses to run it."""
 
 
 @click.command(
@@ -51,9 +59,7 @@ def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
                 code = _run(command, cluster.endpoints)
             result = cluster.check()
             if result.ok:
-                _say(
-                    f"checked: no node exited by itself, and all {nodes} have the same history, without gaps"
-                )
+                _say("checked: no node exited by itself, and all have the same history, without gaps")
             _say(NOT_CHECKED)
             counts = cluster.fault_count, result.counts.get("revisions", 0)
             _say("faults injected: {}; revisions committed: {}".format(*counts))
@@ -66,6 +72,9 @@ def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
     except KeyboardInterrupt:
         is_kept = False
         raise
+    except _CannotStart as error:
+        is_kept = False
+        raise misuse(f"COMMAND: cannot run {command[0]}: {error}") from None
     finally:
         signal.signal(signal.SIGTERM, before)
         if not is_kept:
@@ -75,8 +84,13 @@ def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
 
 def _run(command: tuple[str, ...], endpoints: list[str]) -> int:
     """Return the exit code. Options for another cluster, such as SYNOD_CLUSTER, must not reach it."""
+    from synod.testing import reaper
+
     environment = {name: value for name, value in os.environ.items() if name != "SYNOD_CLUSTER"}
-    return subprocess.call(command, env=environment | {"SYNOD_ENDPOINTS": ",".join(endpoints)})
+    try:
+        return reaper.run(command, environment | {"SYNOD_ENDPOINTS": ",".join(endpoints)})
+    except OSError as error:
+        raise _CannotStart(START_ERRORS.get(error.errno or 0, error.strerror)) from None
 
 
 def _say(text: str) -> None:

@@ -8,7 +8,7 @@ for anomalies; ``python -m synod.history FILE...`` runs the last two from the co
   ``calls`` records those of an application's own client.
 * ``load``, ``workloads``, ``etcd``: workloads. ``invariants``, ``placements``: invariants of the workloads'
   keys and of the scheduler's keys.
-* ``check``, with ``model``, ``seen`` and ``tails``: the checker. ``report``: its results.
+* ``check``, with ``model``, ``leases``, ``seen`` and ``tails``: the checker. ``report``: its results.
 """
 
 from __future__ import annotations

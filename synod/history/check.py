@@ -11,6 +11,10 @@ order, and need not search for one. The steps:
 6. Reads: they are not stale, are monotonic per client, and equal the model's state.
 7. Leases: none expires before its TTL has elapsed, or is reported as gone while it exists.
 
+Unrecorded clients (``foreign_any``) leave some facts in doubt: see ``leases``, and ``Model.recreated``. They
+may also compact commits before any tail is recorded. The replay then resumes at the next recorded key space,
+and what depends on the gap is counted as not judged.
+
 The report leads with the earliest violation, because one bug often causes many
 anomalies.
 """
@@ -22,7 +26,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import accumulate, zip_longest
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 
 from synod.history.format import (
     Absent,
@@ -47,7 +51,15 @@ from synod.history.format import (
     ScanResponse,
     TailRequest,
 )
-from synod.history.model import Effects, Failure, Model, State, effects_of, failed_conditions, same_value
+from synod.history.model import (
+    Effects,
+    Failure,
+    Model,
+    effects_of,
+    failed_conditions,
+    possible_failures,
+    same_value,
+)
 from synod.history.report import Report, Rule, Violation
 from synod.history.seen import ObservedRevisions, observations
 from synod.history.tails import filter_anomaly, sequence_anomaly
@@ -83,11 +95,24 @@ class _Checker:
         self.observations = [seen for operation in history.operations for seen in observations(operation)]
         self.seen = ObservedRevisions(self.observations)
         self.base = history.base.revision
-        self.model = Model(self.base, history.base.items)
+        self.models = [Model(self.base, history.base.items)]  # one for each stretch without a gap
+        self.gaps: list[range] = []  # revisions that were compacted before any tail had them
+        self.compacted = 0  # the oldest revision that some node retains at the end
 
     def violated(self, time: int, rule: Rule, text: str, *operations: Operation | None) -> None:
         involved = tuple(operation for operation in operations if operation is not None)
         self.report.violations.append(Violation(time, rule, text, involved))
+
+    def _is_in_gap(self, revision: int) -> bool:
+        return any(revision in gap for gap in self.gaps)
+
+    def _model_of(self, lowest: int, highest: int, kind: str) -> Model | None:
+        """Return the model that has these revisions. Without one, count one of ``kind`` as not judged."""
+        for model in self.models:
+            if model.base <= lowest and min(highest, self.last) <= model.revision:
+                return model
+        self.report.counts[f"{kind} not judged"] += 1
+        return None
 
     def run(self) -> Report:
         self._index()
@@ -140,8 +165,9 @@ class _Checker:
                     self.violated(fault.time, fault.rule, fault.text, operation, missing_offer)
                 if not asked.is_filtered:
                     unfiltered.append(operation)
-                    if asked.final:
+                    if asked.final and not isinstance(operation.answer, Refused):
                         finals.append((end, operation))
+                        self.compacted = max(self.compacted, asked.after + 1)
         for operation in unfiltered:
             for message in operation.messages:
                 self.last = max(self.last, message.last)
@@ -152,10 +178,15 @@ class _Checker:
                         other = source[commit.revision]
                         text = f"revision {commit.revision}: {_difference(first_copy, commit)}"
                         self.violated(message.time, Rule.TAILS_EQUAL, text, other, operation)
-        for start, end in sorted(
-            (message.first, message.last) for operation in unfiltered for message in operation.messages
-        ):
-            if start > covered + 1:
+        spans = [(message.first, message.last) for operation in unfiltered for message in operation.messages]
+        if self.history.foreign_any:  # a final tail is empty if it was overtaken by a compaction
+            self.last = max(self.last, self.compacted - 1)
+            spans.append((self.last + 1, self.last))
+        for start, end in sorted(spans):
+            if self.history.foreign_any and covered + 1 < start <= self.compacted:
+                self.gaps.append(range(covered + 1, start))
+                self.report.counts["revisions not judged"] += start - covered - 1
+            elif start > covered + 1:
                 raise HistoryInvalid(
                     f"no unfiltered tail was recorded over revisions {covered + 1}..{start - 1}"
                 )
@@ -174,7 +205,7 @@ class _Checker:
 
     def _filtered_tails(self) -> None:
         for operation in self.history.operations:
-            fault = filter_anomaly(operation, self.commits)
+            fault = filter_anomaly(operation, self.commits, self._is_in_gap)
             if fault is not None:
                 self.violated(fault.time, fault.rule, fault.text, operation)
 
@@ -204,6 +235,9 @@ class _Checker:
         for label, operation in self.offers.items():
             if isinstance(operation.answer, Accepted) and label not in labels:
                 revision = operation.answer.revision
+                if self._is_in_gap(revision):
+                    self.committed.append((operation.invoked, revision, operation))
+                    continue
                 actual = self.commits.get(revision)
                 text = (
                     f"acknowledged at revision {revision}, where the history has "
@@ -260,24 +294,34 @@ class _Checker:
     # -- 4. the replay ------------------------------------------------------------------
 
     def _replay(self) -> None:
-        for revision in range(self.base + 1, self.last + 1):
+        self._replay_until_gap()
+        for base in sorted(self.history.resumed, key=attrgetter("revision")):
+            if base.revision > self.models[-1].revision:
+                self.models.append(Model(base.revision, base.items))
+                self._replay_until_gap()
+
+    def _replay_until_gap(self) -> None:
+        model = self.models[-1]
+        for revision in range(model.base + 1, self.last + 1):
             commit = self.commits.get(revision)
-            if commit is None:  # the gap was reported with the tails
-                self.model.apply(revision, {})
+            if commit is None:
+                if self._is_in_gap(revision):
+                    return
+                model.apply(revision, {})  # it was reported with the tails
                 continue
             actual = {change.key: change for change in commit.changes}
             operation = self.offers.get(self._label(commit))
             effects = self._replay_offer(commit, actual, operation) if operation else None
             if operation is None and not commit.client:
                 effects = self._replay_system_commit(commit, actual)
-            self.model.apply(revision, actual, effects)
+            model.apply(revision, actual, effects)
 
     def _replay_offer(
         self, commit: Commit, actual: dict[str, Change], operation: Operation
     ) -> Effects | None:
         asked = operation.asked
         assert isinstance(asked, OfferRequest)
-        state = self.model.now
+        state = self.models[-1].now
         time = operation.completed or operation.invoked
         where = f"{operation.name} was accepted at revision {commit.revision}"
         if failure := next(failed_conditions(asked, state), None):
@@ -307,17 +351,18 @@ class _Checker:
         expiry = EXPIRY_LABEL.fullmatch(commit.label)
         expected: Effects | Failure | None = Effects() if commit.label in EMPTY_LABELS else None
         if (commit.revision, commit.label) == (1, DEFAULTS.label):
-            expected = effects_of(DEFAULTS, self.model.now)
+            expected = effects_of(DEFAULTS, self.models[-1].now)
         elif expiry is not None:
             expected = effects_of(
-                OfferRequest(commit.label, ({"lease_revoke": int(expiry[1])},)), self.model.now
+                OfferRequest(commit.label, ({"lease_revoke": int(expiry[1])},)), self.models[-1].now
             )
         if isinstance(expected, Effects) and expected.changes == actual:
             return expected
-        if not self.history.foreign_any:
+        # A base may lack the keys of unrecorded clients, so only without one are a lease's keys known.
+        if not self.history.foreign_any or (expiry is not None and not self.base):
             text = f"revision {commit.revision} ({commit.label!r}) is not a valid system commit"
             self.violated(self._first_seen(commit.revision), Rule.INVENTED, text)
-        return None
+        return Effects(revoked={int(expiry[1])}) if expiry else None
 
     # -- 5. rejections ---------------------------------------------------------------------
 
@@ -333,21 +378,25 @@ class _Checker:
         if receipt.reason == "limit":
             self.report.counts["receipts not judged"] += 1
             return
+        if (model := self._model_of(lowest, highest, "receipts")) is None:
+            return
         if receipt.reason == "compacted":
-            is_justified = any(
+            is_foreign = self.history.foreign_any and asked.at < receipt.revision <= self.compacted
+            is_justified = (is_foreign and bool(asked.reads or asked.ranges)) or any(
                 isinstance(other.asked, CompactRequest)
                 and other.asked.revision > asked.at
                 and other.invoked < time
                 for other in self.history.operations
             )
         elif receipt.reason in ("read", "range"):
-            is_justified = self._is_valid_conflict(asked, receipt, highest)
+            is_justified = self._is_valid_conflict(model, asked, receipt, highest)
         elif receipt.reason == "expect" and 0 < dict(asked.expect).get(receipt.key, 0) <= lowest:
-            is_justified = self._is_valid_expect_failure(asked, receipt, highest)
+            is_justified = self._is_valid_expect_failure(model, asked, receipt, highest)
         else:
             is_justified = any(
-                self._justifies_rejection(asked, receipt, self.model.at(revision))
-                for revision in self._candidate_revisions(asked, receipt, lowest, highest)
+                _justifies(failure, receipt)
+                for revision in self._candidate_revisions(model, asked, receipt, lowest, highest)
+                for failure in possible_failures(asked, model.at(revision))
             )
         if not is_justified:
             text = (
@@ -356,12 +405,14 @@ class _Checker:
             )
             self.violated(time, Rule.RECEIPT, text, operation)
         winner = self.commits.get(receipt.revision)
-        names_winner = receipt.label and receipt.revision > self.base
+        names_winner = (
+            receipt.label and receipt.revision > self.base and not self._is_in_gap(receipt.revision)
+        )
         if names_winner and (winner is None or winner.label != receipt.label):
             text = f"the receipt names {receipt.label!r} as the winner at revision {receipt.revision}"
             self.violated(time, Rule.RECEIPT, text, operation)
 
-    def _is_valid_conflict(self, asked: OfferRequest, receipt: Rejected, highest: int) -> bool:
+    def _is_valid_conflict(self, model: Model, asked: OfferRequest, receipt: Rejected, highest: int) -> bool:
         """Return whether a rejection for a conflict names a real write to a key that the offer read. Any
         write after the offer's read revision ``at`` will do, even one from before the offer was invoked."""
         key = receipt.key
@@ -370,22 +421,26 @@ class _Checker:
             if receipt.reason == "read"
             else any(start <= key and (not end or key < end) for start, end in asked.ranges)
         )
-        if receipt.revision <= self.base:  # the key may have been deleted before the recording began
+        if receipt.revision <= model.base:  # the key may have been deleted before the recording began
             return was_read and receipt.revision > asked.at
-        return was_read and receipt.revision in self.model.modifications(key, asked.at, highest)
+        return was_read and receipt.revision in model.modifications(key, asked.at, highest)
 
-    def _is_valid_expect_failure(self, asked: OfferRequest, receipt: Rejected, highest: int) -> bool:
+    def _is_valid_expect_failure(
+        self, model: Model, asked: OfferRequest, receipt: Rejected, highest: int
+    ) -> bool:
         """Return whether a rejected compare-and-swap (``expect``) names a state that the key really had. A
         key never returns to an earlier modification revision, so any state but the expected one will do."""
         key, expected = receipt.key, dict(asked.expect)[receipt.key]
-        changes = self.model.modifications(key, 0, highest)
+        changes = model.modifications(key, 0, highest)
         if receipt.revision:
-            return receipt.revision != expected and receipt.revision in changes
+            return receipt.revision != expected and (
+                receipt.revision in changes or receipt.revision <= model.base
+            )
         moments = [expected, *(revision for revision in changes if revision > expected)]
-        return any(self.model.at(revision).get(key) is None for revision in moments if revision <= highest)
+        return any(model.at(revision).get(key) is None for revision in moments if revision <= highest)
 
     def _candidate_revisions(
-        self, asked: OfferRequest, receipt: Rejected, lowest: int, highest: int
+        self, model: Model, asked: OfferRequest, receipt: Rejected, lowest: int, highest: int
     ) -> Iterable[int]:
         """Return the revisions in [lowest, highest] at which to test whether a rejection was justified.
 
@@ -405,22 +460,8 @@ class _Checker:
         }
         moments = {lowest}
         for key in keys:
-            moments.update(self.model.modifications(key, lowest, highest))
+            moments.update(model.modifications(key, lowest, highest))
         return sorted(moments)
-
-    def _justifies_rejection(self, asked: OfferRequest, receipt: Rejected, state: State) -> bool:
-        claims = [*failed_conditions(asked, state)]
-        effects = effects_of(asked, state)
-        if isinstance(effects, Failure):
-            claims.append(effects)
-        return any(
-            claim.reason == receipt.reason
-            and (claim.reason in ("future", "lease") or claim.key == receipt.key)
-            and (
-                claim.reason in ("future", "lease", "absent", "expect") or claim.revision == receipt.revision
-            )
-            for claim in claims
-        )
 
     # -- 6. reads ----------------------------------------------------------------------------
 
@@ -469,10 +510,9 @@ class _Checker:
     def _content(
         self, operation: Operation, asked: GetRequest | ScanRequest, answer: GetResponse | ScanResponse
     ) -> None:
-        if answer.revision < self.base:  # the state before the base was not recorded
-            self.report.counts["reads not judged"] += 1
+        if (model := self._model_of(answer.revision, answer.revision, "reads")) is None:
             return
-        state = self.model.at(answer.revision)
+        state = model.at(answer.revision)
         expected: list[tuple[str, Record | None]]
         got: list[tuple[str, Record | None]]
         if isinstance(asked, GetRequest) and isinstance(answer, GetResponse):
@@ -483,6 +523,12 @@ class _Checker:
             got = [*answer.items]
         else:
             raise HistoryInvalid(f"operation {operation.name}: the response does not match the request")
+        if expected != got:
+            creations = {key: record.create for key, record in got if record}
+            expected = [
+                (key, record and model.recreated(key, record, creations.get(key, 0)))
+                for key, record in expected
+            ]
         if expected != got:
             pairs = zip_longest(expected, got, fillvalue="nothing")
             should, did = next(pair for pair in pairs if pair[0] != pair[1])
@@ -499,7 +545,9 @@ class _Checker:
                 continue
             revision = revisions.get(asked.label)
             if isinstance(answer, Accepted):
-                wrong = answer.revision != revision
+                wrong = answer.revision != revision and not (
+                    revision is None and self._is_in_gap(answer.revision)
+                )
             elif isinstance(answer, Rejected | Refused):
                 wrong = revision is not None
             elif isinstance(answer, Absent):
@@ -519,13 +567,13 @@ class _Checker:
             for revision, commit in self.commits.items()
             if not commit.client and (expiry := EXPIRY_LABEL.fullmatch(commit.label))
         }
-        last_expiry = {lease: revision for revision, lease in sorted(expired.items())}
         first_observed = self._first_observations()
         for operation, lease, ttl_ms, (lowest, highest) in self._lease_guarantees():
             # A lease id may be reused. The TTL applies to one of the grants that existed during the window,
-            # and the last of those ends latest. A lease that predates the recording has no known grant.
-            lifetimes = self.model.lifetimes(lease) or [(0, last_expiry.get(lease))]
-            ends = [end for begin, end in lifetimes if begin <= highest and (end is None or end > lowest)]
+            # and the last of those ends latest.
+            if (model := self._model_of(lowest, highest, "leases")) is None:
+                continue
+            ends = model.leases.ends(lease, lowest, highest)
             if isinstance(operation.answer, KeptAlive) and not ends:
                 text = f"lease {lease} was renewed, but existed at no revision from {lowest} to {highest}"
                 self.violated(operation.completed or 0, Rule.LEASE_TERM, text, operation)
@@ -556,10 +604,10 @@ class _Checker:
         for operation in self.history.operations:
             if isinstance(operation.asked, KeepAliveRequest) and isinstance(operation.answer, LeaseGone):
                 lease, (lowest, highest) = operation.asked.lease, self._window(operation)
-                for begin, end in self.model.lifetimes(lease):
-                    if begin <= lowest and (end is None or end > highest):
-                        text = f"lease {lease} exists from revision {lowest} to {highest}"
-                        self.violated(operation.completed or 0, Rule.LEASE_GONE, text, operation)
+                model = self._model_of(lowest, highest, "leases")
+                if model and model.leases.exists_throughout(lease, lowest, highest):
+                    text = f"lease {lease} exists from revision {lowest} to {highest}"
+                    self.violated(operation.completed or 0, Rule.LEASE_GONE, text, operation)
 
     def _first_observations(self) -> Callable[[int], tuple[int, Operation]]:
         """Return a function from a revision to the time and operation that first showed it to exist."""
@@ -577,6 +625,16 @@ class _Checker:
                 text = f"slot {chain.slot}: node {node} has {digest}, node {chain.node} has {chain.chain}"
                 self.violated(chain.time, Rule.CHAINS, text)
         self.report.counts["chains"] = len(self.history.chains)
+
+
+def _justifies(failure: Failure, receipt: Rejected) -> bool:
+    return (
+        failure.reason == receipt.reason
+        and (failure.reason in ("future", "lease") or failure.key == receipt.key)
+        and (
+            failure.reason in ("future", "lease", "absent", "expect") or failure.revision == receipt.revision
+        )
+    )
 
 
 def _name(commit: Commit) -> str:

@@ -353,9 +353,23 @@ class TailRecorder:
                 if isinstance(message, TailMessage) and message.last >= message.first:
                     commits = [commit_json(commit) for commit in message.commits]
                     self._recorder.message(self._name, number, message.first, message.last, commits)
-                    self._position = message.last
-                    self._moved.set()
-                    self._moved = trio.Event()
+                    self._move(message.last)
+
+    async def run_across_gaps(self) -> None:
+        """Like ``run``. If a compaction overtakes the tail, record the key space, and resume from there."""
+        while True:
+            with suppress(RevisionCompacted):
+                return await self.run()
+            with suppress(RevisionCompacted, Unavailable):
+                reply = await self._journal.scan(b"", b"")
+                items = [[text(key), record_json(record)] for key, record in reply.items]
+                self._recorder.base(reply.revision, items, resumes=True)
+                self._move(reply.revision)
+
+    def _move(self, position: int) -> None:
+        self._position = position
+        self._moved.set()
+        self._moved = trio.Event()
 
     async def reach(self, revision: int) -> None:
         """Wait until the tail has delivered ``revision``. A tail that hangs fails the process."""
@@ -395,7 +409,11 @@ async def record_tail(
                     break
 
     if position < upto:
-        await _retry_if_dropped(resume)
+        try:
+            await _retry_if_dropped(resume)
+        except RevisionCompacted as error:
+            recorder.complete(name, number, **error_json(error))
+            raise
     recorder.complete(name, number, ended=True)
 
 
@@ -452,5 +470,9 @@ async def _earliest_tail_start(connection: Connection, after: int) -> int:
 
 async def _record_node(connection: Connection, recorder: Recorder, node: int, after: int, last: int) -> None:
     name = f"end-of-node-{node}"
-    after = await _retry_if_dropped(partial(_earliest_tail_start, connection, after))
-    await record_tail(connection, recorder, name, upto=last, node=node, after=after, final=True)
+    while True:
+        after = min(last, await _retry_if_dropped(partial(_earliest_tail_start, connection, after)))
+        with suppress(RevisionCompacted):  # by a client that is still running
+            return await record_tail(
+                connection, recorder, name, upto=last, node=node, after=after, final=True
+            )

@@ -272,6 +272,8 @@ class History:
     foreign_any: bool = False
     """True if commits by unrecorded clients are expected, such as the demo's schedulers and agents."""
     base: Base = field(default_factory=Base)
+    resumed: list[Base] = field(default_factory=list)
+    """The key space after each gap in the commits, which an unrecorded client's compaction has caused."""
 
 
 # -- JSON to objects --------------------------------------------------------------
@@ -398,10 +400,13 @@ def _add_event(history: History, running: dict[tuple[str, int], Operation], o: M
     elif event == "note":
         history.notes.append(Note(o["t"], o["text"]))
     elif event == "base":
-        if history.base.revision:
+        base = Base(o["revision"], tuple((key, Record(*record)) for key, record in o["items"]))
+        if o.get("resumes"):
+            history.resumed.append(base)
+        elif history.base.revision:
             raise HistoryInvalid("a second base: a history has one beginning")
-        items = tuple((key, Record(*record)) for key, record in o["items"])
-        history.base = Base(o["revision"], items)
+        else:
+            history.base = base
     elif event == "chain":
         history.chains.append(Chain(o["t"], o["node"], o["slot"], o["chain"]))
     else:

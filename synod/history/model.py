@@ -11,13 +11,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import pairwise
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgpack
 
 from synod.history.format import Change, HistoryInvalid, OfferRequest, Record
+from synod.history.leases import Leases
 
 INT_MIN, INT_MAX = -(2**63), 2**63 - 1
 _MOD = attrgetter("mod")
@@ -53,6 +53,8 @@ class Effects:
     """Keys deleted at some point in the offer: a later put in the same offer recreates them."""
     granted: set[int] = field(default_factory=set)
     revoked: set[int] = field(default_factory=set)
+    assumed: dict[int, bool] = field(default_factory=dict)
+    """For each lease in doubt (see ``leases``): whether it must have existed, if the offer was accepted."""
 
 
 def decode(value: str | None) -> Any:
@@ -75,9 +77,14 @@ class Model:
 
     def __init__(self, revision: int = 0, items: Iterable[tuple[str, Record]] = ()) -> None:
         """Start at ``revision``, with ``items`` as the contents of the key space."""
-        self.revision = revision
+        self.base = self.revision = revision
         self._versions = {key: [Version(record.mod, record)] for key, record in items}
-        self._leases: dict[int, list[tuple[int, bool]]] = {}  # lease -> (revision, exists from there on)
+        self._foreign: set[int] = set()
+        self.leases = Leases()
+        if revision:  # what came before was not recorded
+            for _key, record in self.now.scan("", ""):
+                self.leases.rebind(0, record.lease)
+            self.leases.foreign_commit(revision)
 
     def at(self, revision: int) -> State:
         """Return the state after ``revision``."""
@@ -88,7 +95,7 @@ class Model:
         return State(self, self.revision)
 
     def apply(self, revision: int, changes: Mapping[str, Change], effects: Effects | None = None) -> None:
-        """Apply ``changes`` as the next revision."""
+        """Apply ``changes`` as the next revision. Without ``effects`` it is foreign: its offer is unknown."""
         assert revision == self.revision + 1, (revision, self.revision)
         now = self.now
         deleted = effects.deleted if effects is not None else set()
@@ -99,17 +106,21 @@ class Model:
             create, nth = (old.create, old.version + 1) if old and key not in deleted else (revision, 1)
             new = None if change.value is None else Record(create, revision, nth, change.lease, change.value)
             self._versions.setdefault(key, []).append(Version(revision, new))
-        if effects is not None:
-            for lease in sorted(effects.granted):
-                self._leases.setdefault(lease, []).append((revision, True))
-            for lease in sorted(effects.revoked):
-                self._leases.setdefault(lease, []).append((revision, False))
+            self.leases.rebind(old.lease if old else 0, new.lease if new else 0)
+        if effects is None:
+            self._foreign.add(revision)
+            self.leases.foreign_commit(revision)
+        else:
+            changed = dict.fromkeys(effects.granted, True) | dict.fromkeys(effects.revoked, False)
+            self.leases.commit(revision, effects.assumed, changed)
         self.revision = revision
 
-    def lifetimes(self, lease: int) -> list[tuple[int, int | None]]:
-        """Return the (start, end) revisions of each known grant of ``lease``; end is None if it is live."""
-        events = [*self._leases.get(lease, ()), (None, False)]
-        return [(begin, end) for (begin, exists), (end, _) in pairwise(events) if begin and exists]
+    def recreated(self, key: str, record: Record, create: int) -> Record:
+        """Return ``record`` as it would be if revision ``create`` had deleted and put ``key``. A tail does
+        not show that, so any foreign commit that put the key may have. Otherwise it is unchanged."""
+        since = self.modifications(key, create - 1, record.mod)
+        is_possible = create > record.create and create in self._foreign and since[:1] == [create]
+        return record._replace(create=create, version=len(since)) if is_possible else record
 
     def modifications(self, key: str, after: int, upto: int) -> list[int]:
         """Return the revisions in (after, upto] that changed ``key``."""
@@ -142,12 +153,9 @@ class State:
         records = ((key, self.get(key)) for key in self.keys(start, end))
         return [(key, record) for key, record in records if record is not None]
 
-    def lease_exists(self, lease: int) -> bool:
-        exists = False
-        for revision, after in self._model._leases.get(lease, ()):
-            if revision <= self.revision:
-                exists = after
-        return exists
+    def lease_exists(self, lease: int) -> bool | None:
+        """Return None if the history does not show it."""
+        return self._model.leases.exists(lease, self.revision)
 
 
 def failed_conditions(offer: OfferRequest, state: State) -> Iterator[Failure]:
@@ -206,15 +214,29 @@ class _Overlay:
         keys |= {key for key in self.effects.changes if start <= key and (not end or key < end)}
         return sorted(key for key in keys if self.value(key) is not None)
 
-    def lease_exists(self, lease: int) -> bool:
-        if lease in self.effects.granted:
-            return True
-        return lease not in self.effects.revoked and self.state.lease_exists(lease)
+    def lease_exists(self, lease: int, *, if_in_doubt: bool = True) -> bool:
+        if lease in self.effects.granted or lease in self.effects.revoked:
+            return lease in self.effects.granted
+        exists = self.state.lease_exists(lease)
+        return self.effects.assumed.setdefault(lease, if_in_doubt) if exists is None else exists
 
 
 def effects_of(offer: OfferRequest, state: State) -> Effects | Failure:
     """Apply the mutations of ``offer`` in order. Return their effects, or the first failure."""
+    return _mutate_all(_Overlay(state), offer)
+
+
+def possible_failures(offer: OfferRequest, state: State) -> Iterator[Failure]:
+    """Yield every reason for which ``offer`` may be rejected in ``state``."""
+    yield from failed_conditions(offer, state)
     overlay = _Overlay(state)
+    if isinstance(failure := _mutate_all(overlay, offer), Failure):
+        yield failure
+    for lease in overlay.effects.assumed:
+        yield Failure("lease", "", 0, f"lease {lease} is in doubt")
+
+
+def _mutate_all(overlay: _Overlay, offer: OfferRequest) -> Effects | Failure:
     for mutation in offer.mutations:
         failure = _mutate(overlay, mutation)
         if failure is not None:
@@ -243,7 +265,7 @@ def _mutate(overlay: _Overlay, m: Mapping[str, Any]) -> Failure | None:
     elif "lease_grant" in m:
         lease = m["lease_grant"]
         # An offer cannot revoke a lease and then grant it again.
-        if overlay.lease_exists(lease) or lease in overlay.effects.revoked:
+        if overlay.lease_exists(lease, if_in_doubt=False) or lease in overlay.effects.revoked:
             return Failure("lease", "", 0, f"lease {lease} exists already")
         overlay.effects.granted.add(lease)
     elif "lease_revoke" in m:

@@ -13,7 +13,7 @@ import json
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -80,9 +80,10 @@ class Recorder:
         """Record a nemesis event, such as a kill or a pause, as context for the report."""
         self._write({"event": "note", "t": self._clock_ns(), "text": text, **facts})
 
-    def base(self, revision: int, items: list[Any]) -> None:
-        """Record the contents of the key space before the first recorded operation."""
-        self._write({"event": "base", "t": self._clock_ns(), "revision": revision, "items": items})
+    def base(self, revision: int, items: Sequence[Sequence[Any]], *, resumes: bool = False) -> None:
+        """Record the key space before the first recorded operation, or where a tail ``resumes``."""
+        fields = {"revision": revision, "items": items} | ({"resumes": True} if resumes else {})
+        self._write({"event": "base", "t": self._clock_ns(), **fields})
 
     def chain(self, node: int, slot: int, chain: str) -> None:
         self._write({"event": "chain", "t": self._clock_ns(), "node": node, "slot": slot, "chain": chain})

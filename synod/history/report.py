@@ -85,7 +85,7 @@ class Report:
         return {violation.rule for violation in self.violations}
 
     def __str__(self) -> str:
-        checked = ", ".join(f"{count} {name}" for name, count in self.counts.items())
+        checked = ", ".join(f"{name}: {count}" for name, count in self.counts.items())
         first = self.first
         if first is None:
             return f"history check: no violations ({checked})"
@@ -160,7 +160,7 @@ def _describe_response(operation: Operation) -> str:
     if isinstance(answer, GetResponse):
         return _short(f"revision {answer.revision}: {list(answer.records)}")
     if isinstance(answer, ScanResponse):
-        return f"revision {answer.revision}: {len(answer.items)} keys"
+        return f"revision {answer.revision}: {len(answer.items)} key{'s' * (len(answer.items) != 1)}"
     if isinstance(answer, KeptAlive):
         return f"alive for {answer.ttl_ms} ms"
     return type(answer).__name__.lower() if answer is not None else "no response"

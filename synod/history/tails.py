@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -53,7 +53,9 @@ def _classify_anomaly(time: int, operation: Operation, previous: int, got: int) 
     return TailAnomaly(time, rule, text, previous + 1)
 
 
-def filter_anomaly(operation: Operation, commits: Mapping[int, Commit]) -> TailAnomaly | None:
+def filter_anomaly(
+    operation: Operation, commits: Mapping[int, Commit], is_in_gap: Callable[[int], bool]
+) -> TailAnomaly | None:
     """Return the first difference between a filtered tail and the commits that match its filter."""
     asked = operation.asked
     if not isinstance(asked, TailRequest) or not asked.is_filtered:
@@ -64,7 +66,7 @@ def filter_anomaly(operation: Operation, commits: Mapping[int, Commit]) -> TailA
             for revision in range(message.first, message.last + 1)
             if revision in commits and (filtered := _filtered(commits[revision], asked)) is not None
         }
-        got = {commit.revision: commit for commit in message.commits}
+        got = {commit.revision: commit for commit in message.commits if not is_in_gap(commit.revision)}
         if got != expected:
             wrong = min(r for r in got.keys() | expected.keys() if got.get(r) != expected.get(r))
             about = [*asked.prefixes, *(f"exactly {key}" for key in asked.keys)]

@@ -85,9 +85,12 @@ class Cluster:
         self._faults: dict[tuple[str, int], ExitStack] = {}
         self._seeds: list[int] = []
         self._unused_chaos = 0
+        self._turn = trio.Semaphore(1)
+        """Held by ``chaos`` during a fault, and by the test while it signals or starts nodes."""
         self.fault_count = 0
         """How many faults ``chaos`` has begun."""
         self._tail: TailRecorder | None = None
+        self._stop_following: Callable[[], None] | None = None
         self._background: list[Callable[[], None]] = []
         with ExitStack() as stack:
             stack.enter_context(guarded(cluster))
@@ -103,7 +106,8 @@ class Cluster:
             stack.enter_context(cluster.as_operator())
             self._loop = stack.enter_context(closing(Loop()))
             if not is_exclusive:
-                self._background = [self._loop.start(self._harness.watch), self._loop.start(self._follow)]
+                self._stop_following = self._loop.start(self._follow)
+                self._background = [self._loop.start(self._harness.watch), self._stop_following]
             self._closing = stack.pop_all()
 
     # -- clients ---------------------------------------------------------------------------
@@ -115,22 +119,30 @@ class Cluster:
 
     def connect(self, **settings: Unpack[Settings]) -> sync.SyncJournal:
         """Return a recorded client of ``journal.sync``."""
-        journal = sync.connect(self.endpoints, **settings)
+        journal = sync.connect(self._endpoints_for(settings), **settings)
         self._record(journal._portal.thread.journal)
         return journal
 
     def connect_asyncio(self, **settings: Unpack[Settings]) -> aio.AsyncJournal:
         """Return a recorded client of ``journal.aio``."""
-        journal = aio.connect(self.endpoints, **settings)
+        journal = aio.connect(self._endpoints_for(settings), **settings)
         self._record(journal._portal.thread.journal)
         return journal
 
     @asynccontextmanager
     async def connect_trio(self, **settings: Unpack[Settings]) -> AsyncIterator[client.Journal]:
         """Open a recorded client of ``journal.client``."""
-        async with client.connect(self.endpoints, **settings) as journal:
+        async with client.connect(self._endpoints_for(settings), **settings) as journal:
             self._record(journal)
             yield journal
+
+    def _endpoints_for(self, settings: Settings) -> list[str]:
+        if "endpoints" in settings:
+            raise TypeError(
+                "a recorded client takes no endpoints: it uses all nodes. For an unrecorded client of some,"
+                " use journal.sync.connect(synod_cluster.endpoints[:1])"
+            )
+        return self.endpoints
 
     def _record(self, journal: client.Journal) -> None:
         catch_up = partial(trio.to_thread.run_sync, self._loop.call, self._catch_up)
@@ -138,10 +150,10 @@ class Cluster:
 
     async def _follow(self) -> None:
         """Record the commits as they come: a compaction may remove them before the end."""
-        with suppress(JournalError):  # the check reports a gap
+        with suppress(JournalError):  # the final tails are left
             async with self._harness.journal() as journal:
-                self._tail = TailRecorder(journal, self._recorder, "live-tail")
-                await self._tail.run()
+                self._tail = TailRecorder(journal, self._harness.recorder, "live-tail")
+                await self._tail.run_across_gaps()
 
     async def _catch_up(self) -> None:
         with suppress(JournalError, trio.TooSlowError):  # the caller's own request reports an outage
@@ -171,43 +183,50 @@ class Cluster:
 
     def kill(self, *nodes: Node) -> None:
         """End nodes with SIGKILL. Their data stays."""
-        for node in self._targets("kill", nodes):
-            self._require_running(node)
-            self._begin("kill", node, f"SIGKILL to node {node}")
-            self._end("pause", node)
-            self._harness.down.discard(node)
-            self._loop.call(self._harness.kill, node)
+        with self._between_faults():
+            for node in self._targets("kill", nodes):
+                self._kill(node)
+
+    def _kill(self, node: int) -> None:
+        self._require_running(node)
+        self._begin("kill", node, f"SIGKILL to node {node}")
+        self._end("pause", node)
+        self._harness.down.discard(node)
+        self._loop.call(self._harness.kill, node)
 
     def restart(self, *nodes: Node) -> None:
         """Start nodes again, by default all that are down. One that runs is killed first.
 
         If no node is left paused or cut off, and a majority is up, wait until they have caught up.
         """
-        self._notice_exits()
-        down = [node for node in self._local.nodes if self._local.pid(node) is None]
-        for node in self._undone("kill", nodes) or down:
-            if node not in down:
-                self.kill(node)
-            self._loop.call(self._harness.start, node)
-            self._end("kill", node)
-        up = [node for node in self._local.nodes if self._local.pid(node)]
-        is_cut = self._proxies is not None and self._proxies.cuts
-        if 2 * len(up) > len(self._local.nodes) and not self._harness.paused and not is_cut:
-            self._local.wait_ready(READY_TIMEOUT_S)
+        with self._between_faults():
+            self._notice_exits()
+            down = [node for node in self._local.nodes if self._local.pid(node) is None]
+            for node in self._undone("kill", nodes) or down:
+                if node not in down:
+                    self._kill(node)
+                self._loop.call(self._harness.start, node)
+                self._end("kill", node)
+            up = [node for node in self._local.nodes if self._local.pid(node)]
+            is_cut = self._proxies is not None and self._proxies.cuts
+            if 2 * len(up) > len(self._local.nodes) and not self._harness.paused and not is_cut:
+                self._local.wait_ready(READY_TIMEOUT_S)
 
     def pause(self, *nodes: Node) -> None:
         """Stop nodes with SIGSTOP."""
-        for node in self._targets("pause", nodes):
-            self._require_running(node)
-            self._begin("pause", node, f"SIGSTOP to node {node}")
-            self._harness.down.discard(node)
-            self._loop.call(self._harness.pause, node)
+        with self._between_faults():
+            for node in self._targets("pause", nodes):
+                self._require_running(node)
+                self._begin("pause", node, f"SIGSTOP to node {node}")
+                self._harness.down.discard(node)
+                self._loop.call(self._harness.pause, node)
 
     def resume(self, *nodes: Node) -> None:
         """Let paused nodes go on, by default all."""
-        for node in self._undone("pause", nodes) or sorted(self._harness.paused):
-            self._loop.call(self._harness.resume, node)
-            self._end("pause", node)
+        with self._between_faults():
+            for node in self._undone("pause", nodes) or sorted(self._harness.paused):
+                self._loop.call(self._harness.resume, node)
+                self._end("pause", node)
 
     def isolate(self, *nodes: Node) -> None:
         """Cut each of these nodes off from every other node and from all clients."""
@@ -255,10 +274,28 @@ class Cluster:
 
     async def _inject(self, seed: int) -> None:
         for fault_round in unprivileged_rounds(seed, len(self._local.nodes)):
-            self.fault_count += 1
-            for fault in fault_round.faults:
-                await INJECTORS[fault.kind](self._harness, fault, self._harness.by_rank(fault.ranks))
+            [fault] = fault_round.faults
+            async with self._turn:
+                nodes = self._harness.by_rank(fault.ranks)
+                if (self._harness.down | self._harness.paused).isdisjoint(
+                    nodes
+                ):  # or it would undo the test's
+                    self.fault_count += 1
+                    await INJECTORS[fault.kind](self._harness, fault, nodes)
             await trio.sleep(fault_round.calm_s)
+
+    @contextmanager
+    def _between_faults(self) -> Iterator[None]:
+        """Wait until ``chaos`` has undone its current fault, and hold back its next one."""
+
+        async def release() -> None:
+            self._turn.release()
+
+        self._loop.call(self._turn.acquire)
+        try:
+            yield
+        finally:
+            self._loop.call(release)
 
     def _notice_exits(self) -> None:
         if self._background:
@@ -314,6 +351,9 @@ class Cluster:
         self._recorder.close()  # a client that is still open must not see past the final tails
         try:
             self._recover()
+            if self._stop_following is not None:  # nor must the live tail
+                self._loop.call(self._catch_up)
+                self._stop_following()
             self._loop.call(self._harness.finish)
         except* FAILURES as group:
             self._harness.failed(group)

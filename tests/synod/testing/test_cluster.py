@@ -12,10 +12,10 @@ import trio
 from journal import sync
 from journal.client import LOCAL, OfferRejected, OfferUnknown, Unavailable
 from journal.errors import JournalError
-from journal.offers import Offer, Put
+from journal.offers import Delete, LeaseGrant, LeaseRevoke, Offer, Put
 from journal.recipes import lock
 from synod.chaos.schedule import UNPRIVILEGED, unprivileged_rounds
-from synod.history import load
+from synod.history import client, load
 from synod.history.client import TailRecorder
 from synod.local import LocalClusterError
 from tests.support.waiting import until
@@ -161,6 +161,62 @@ def lagging_tail(monkeypatch):
 def test_a_compaction_waits_until_the_commits_that_it_removes_are_recorded(lagging_tail, synod_cluster):
     with synod_cluster.connect() as journal:
         journal.compact(journal.offer_many([Offer((Put(b"a", b"1"),))] * 5)[-1])
+    assert not load(synod_cluster._files()).resumed
+
+
+@pytest.mark.synod(nodes=1)
+def test_unrecorded_clients_may_compact_and_share_leases(lagging_tail, synod_cluster):
+    with synod_cluster.connect() as journal, sync.connect(synod_cluster.endpoints) as other:
+        first = journal.put(b"a", b"1")
+        other.offer(Offer((LeaseGrant(7, 60_000),)))
+        journal.put(b"b", b"1", lease=7)
+        other.compact(other.offer_many([Offer((Put(b"c", b"1"),))] * 3)[-1])
+        with pytest.raises(OfferRejected, match="compacted"):
+            journal.offer(Offer((Put(b"a", b"2"),), reads=(b"a",), at=first))
+        synod_cluster._loop.call(synod_cluster._catch_up)
+        other.offer(Offer((Delete(b"a"), Put(b"a", b"2"), LeaseRevoke(7), LeaseGrant(8, 60_000))))
+        with pytest.raises(OfferRejected, match="lease 7"):
+            journal.put(b"b", b"1", lease=7)
+        journal.put(b"b", b"1", lease=8)
+        assert journal.get(b"a").version == 1
+        with pytest.raises(TypeError, match="takes no endpoints"):
+            synod_cluster.connect(endpoints=synod_cluster.endpoints)
+    result = synod_cluster.check()
+    assert result.counts["revisions not judged"] and "reads not judged" not in result.counts
+    assert "reads: 1" in result.text
+    synod_cluster.check = lambda: result
+
+
+@pytest.mark.synod(nodes=1)
+def test_a_final_tail_that_a_compaction_overtakes_starts_again(synod_cluster, monkeypatch):
+    earliest = client._earliest_tail_start
+
+    async def outdated(*_arguments):
+        monkeypatch.setattr(client, "_earliest_tail_start", earliest)
+        return 0
+
+    monkeypatch.setattr(client, "_earliest_tail_start", outdated)
+    with sync.connect(synod_cluster.endpoints) as other:
+        other.compact(other.offer_many([Offer((Put(b"a", b"1"),))] * 3)[-1])
+
+
+@pytest.mark.synod(nodes=1)
+def test_a_kill_within_chaos_meets_a_running_node_which_then_stays_down(synod_cluster, monkeypatch):
+    drawn = []
+
+    def rounds(*arguments):
+        kill = next(each for each in unprivileged_rounds(*arguments) if each.faults[0].kind == "kill")
+        while True:
+            drawn.append(kill)
+            yield replace(kill, faults=(replace(kill.faults[0], for_s=0.3),), calm_s=0.01)
+
+    monkeypatch.setattr("synod.testing.cluster.unprivileged_rounds", rounds)
+    with synod_cluster.chaos(seed=1):
+        until(lambda: synod_cluster._local.pid(1) is None, "chaos kills the node")
+        synod_cluster.kill(1)
+        faults, rounds_before = synod_cluster.fault_count, len(drawn)
+        until(lambda: len(drawn) > rounds_before + 1, "chaos goes on")
+        assert synod_cluster._local.pid(1) is None and synod_cluster.fault_count == faults
 
 
 @pytest.mark.synod(nodes=1)

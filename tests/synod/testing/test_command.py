@@ -9,8 +9,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
+from tests.support.waiting import until
 from tests.synod.testing.test_plugin import TUTORIAL
 
 pytestmark = pytest.mark.slow
@@ -48,7 +50,30 @@ def test_a_command_that_fails_leaves_a_report(tmp_path):
     assert done.returncode == 1
     assert "sh exited with code 7" in done.stderr and "--nodes 1 --seed 2 -- sh -c 'exit 7'" in done.stderr
     [report] = tmp_path.glob("*/report.html")
-    assert str(report) in done.stderr
+    assert str(report) in done.stderr and "1 node, seed 2, 1 round of" in report.read_text()
+
+
+def test_what_a_command_leaves_running_is_ended(tmp_path):
+    done = chaos(tmp_path, "--nodes=1", "sh", "-c", "setsid sleep 60 >/dev/null 2>&1 & echo $!")
+    assert done.returncode == 0 and not psutil.pid_exists(int(done.stdout))
+
+
+def test_a_command_and_its_children_end_with_a_killed_caller():
+    script = "sleep 60 & echo $$ $!; wait"
+    program = f"import os; from synod.testing import reaper; reaper.run(['sh', '-c', {script!r}], os.environ)"
+    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE) as caller:
+        pids = [*map(int, caller.stdout.readline().split())]
+        caller.kill()
+    assert len(pids) == 2
+    until(lambda: not any(map(psutil.pid_exists, pids)), "they end")
+
+
+def test_a_script_without_an_interpreter_is_a_usage_error(tmp_path):
+    (script := tmp_path / "script").write_text("true\n")
+    script.chmod(0o755)
+    done = chaos(tmp_path, "--nodes=1", str(script))
+    assert done.returncode == 64 and "such as #!/bin/sh" in done.stderr
+    assert list(tmp_path.iterdir()) == [script]
 
 
 @pytest.mark.parametrize(
