@@ -11,7 +11,8 @@ import click
 
 from synod.cli.common import Target, once, print_from, target_options
 from synod.cli.failures import DONE, FAILED, misuse, validating
-from synod.cli.options import examples, key_bytes, option
+from synod.cli.lease_ids import lease_json
+from synod.cli.options import LeaseId, examples, key_bytes, option
 from synod.cli.output import Listing, emit, emit_bytes, emit_json, emit_value, table, warn
 from synod.cli.values import pack_map, to_json, to_text
 
@@ -67,7 +68,7 @@ consistency_option = option(
 @click.argument("key", type=key_bytes)
 @click.argument("value", type=key_bytes)
 @option("--map", "as_map", is_flag=True, help="VALUE is a JSON object; store it as a msgpack map.")
-@option("--lease", type=click.IntRange(0), default=0, help="Attach the key to this lease.")
+@option("--lease", type=LeaseId(may_be_zero=True), default=0, help="Attach the key to this lease.")
 @expect_option
 @label_option
 def put(
@@ -230,7 +231,7 @@ def _record_json(item: tuple[bytes, Record | None]) -> dict[str, Any]:
         "create": record.create,
         "mod": record.mod,
         "version": record.version,
-        "lease": record.lease,
+        **lease_json(record.lease),
     }
 
 

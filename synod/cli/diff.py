@@ -11,6 +11,7 @@ from journal.client import Journal
 from journal.versions import Record
 from synod.admin.diff import Difference, check_reached, differences
 from synod.cli.common import Target, print_from, target_options
+from synod.cli.lease_ids import lease_json
 from synod.cli.options import examples, key_bytes, option
 from synod.cli.output import Listing, shortened
 from synod.cli.values import to_json, to_text
@@ -56,6 +57,11 @@ def _row(each: Difference) -> tuple[str, ...]:
 
 def _json(each: Difference) -> dict[str, Any]:
     def side(it: Record | None) -> dict[str, Any] | None:
-        return it and {"value": to_json(it.value), "mod": it.mod, "version": it.version, "lease": it.lease}
+        return it and {
+            "value": to_json(it.value),
+            "mod": it.mod,
+            "version": it.version,
+            **lease_json(it.lease),
+        }
 
     return {"key": to_json(each.key), "before": side(each.before), "after": side(each.after)}

@@ -12,7 +12,8 @@ from journal.offers import LeaseGrant, LeaseRevoke, Offer
 from journal.security.identity import OWNED_LEASE
 from synod.cli.common import Target, target_options, until_interrupted, with_journal
 from synod.cli.data import submit
-from synod.cli.options import Duration, examples, option
+from synod.cli.lease_ids import lease_json
+from synod.cli.options import Duration, LeaseId, examples, option
 from synod.cli.output import emit
 
 if TYPE_CHECKING:
@@ -30,14 +31,15 @@ if TYPE_CHECKING:
 def lease() -> None:
     """Grant, renew and revoke leases.
 
-    A lease that is not renewed expires, and its keys are deleted.
+    A lease that is not renewed expires, and its keys are deleted. jq and JavaScript round ids above
+    2^53, so JSON repeats those as the string lease_text.
     """
 
 
 @lease.command(epilog=examples("synod lease grant 30", "synod lease grant 0.5 --id 4711 --json"))
 @target_options
 @click.argument("ttl", type=Duration(LEASE_TTL_MS_MIN / 1000, LEASE_TTL_MS_MAX // 1000), metavar="SECONDS")
-@option("--id", "number", type=click.IntRange(1, 2**63 - 1), help="Lease id.  [default: random]")
+@option("--id", "number", type=LeaseId(), help="Lease id.  [default: random]")
 def grant(target: Target, ttl: float, number: int | None) -> None:
     """Grant a lease with a TTL of SECONDS, and print its id."""
     access, rng = target.access(), secrets.SystemRandom()
@@ -45,12 +47,14 @@ def grant(target: Target, ttl: float, number: int | None) -> None:
         access.credentials.identity.new_lease(rng) if access else rng.randrange(1, OWNED_LEASE)
     )
     revision = submit(target, Offer((LeaseGrant(drawn, round(ttl * 1000)),), label="synod lease"))
-    emit(target.as_json, {"lease": drawn, "ttl_ms": round(ttl * 1000), "revision": revision}, drawn)
+    emit(target.as_json, {**lease_json(drawn), "ttl_ms": round(ttl * 1000), "revision": revision}, drawn)
 
 
-@lease.command(epilog=examples("synod lease revoke 4711"))
+@lease.command(
+    epilog=examples("synod lease revoke 4711", "synod lease revoke -- -5    a negative id of etcd's")
+)
 @target_options
-@click.argument("number", type=click.IntRange(1, 2**63 - 1), metavar="ID")
+@click.argument("number", type=LeaseId(), metavar="ID")
 def revoke(target: Target, number: int) -> None:
     """Revoke a lease, and delete its keys."""
     revision = submit(target, Offer((LeaseRevoke(number),), label="synod lease"))
@@ -59,7 +63,7 @@ def revoke(target: Target, number: int) -> None:
 
 @lease.command(epilog=examples("synod lease keep 4711", "synod lease keep 4711 --once"))
 @target_options
-@click.argument("number", type=click.IntRange(1, 2**63 - 1), metavar="ID")
+@click.argument("number", type=LeaseId(), metavar="ID")
 @option("--once", is_flag=True, help="Renew once and exit.")
 def keep(target: Target, number: int, once: bool) -> None:
     """Keep a lease alive until Ctrl-C."""
@@ -69,7 +73,7 @@ def keep(target: Target, number: int, once: bool) -> None:
         ttl_ms = await journal.keep_alive(number)
         emit(
             target.as_json,
-            {"lease": number, "ttl_ms": ttl_ms},
+            {**lease_json(number), "ttl_ms": ttl_ms},
             f"lease {number} expires in {ttl_ms / 1000:g} s",
         )
         while not once:  # until the lease is gone, or no node responds within the timeout

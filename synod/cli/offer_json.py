@@ -18,7 +18,7 @@ An offer is an object. There may be a list of them, or one after the other, as i
 A commit, as ``synod tail --json`` prints it, is an offer too: its changes once more, without a condition.
 It keeps its label and its keys' lease numbers, so it is rejected if such a lease does not exist.
 
-Keys and values are as in ``synod.cli.values``. Whatever is wrong is named by its place, such as
+Keys and values are as in ``values``, and leases as in ``lease_ids``. An error names its place, such as
 ``offers[0].mutations[2].deltas.cpu``: nothing is guessed and nothing is ignored.
 """
 
@@ -43,6 +43,7 @@ from journal.offers import (
     SetRemove,
     prefix_range,
 )
+from synod.cli.lease_ids import parse_lease
 from synod.cli.values import from_json
 
 T = TypeVar("T")
@@ -110,7 +111,7 @@ def _commit(fields: dict[str, Any], where: str) -> Offer:
             _only(change, {"key", "deleted"}, place)
             mutations.append(Delete(_bytes(change, "key", place)))
         else:
-            _only(change, {"key", "value", "lease"}, place)
+            _only(change, {"key", "value", "lease", "lease_text"}, place)
             mutations.append(_put({**change, "put": change["key"]}, place))
     return Offer(tuple(mutations), label=_text(fields.get("label", ""), f"{where}.label"))
 
@@ -131,7 +132,8 @@ def _expect(data: Any, where: str) -> tuple[tuple[bytes, int], ...]:
 
 
 def _put(fields: dict[str, Any], where: str) -> Mutation:
-    lease = _natural(fields.get("lease", 0), f"{where}.lease")
+    name = "lease_text" if "lease_text" in fields else "lease"  # jq may have rounded the number
+    lease = _lease(fields.get(name, 0), f"{where}.{name}")
     return Put(_bytes(fields, "put", where), _bytes(fields, "value", where), lease)
 
 
@@ -176,9 +178,9 @@ def _mutation(data: Any, where: str) -> Mutation:
             )
         case "lease_grant":
             return LeaseGrant(
-                _natural(subject, place), _natural(_need(fields, "ttl_ms", where), f"{where}.ttl_ms")
+                _lease(subject, place), _natural(_need(fields, "ttl_ms", where), f"{where}.ttl_ms")
             )
-    return LeaseRevoke(_natural(subject, place))
+    return LeaseRevoke(_lease(subject, place))
 
 
 # -- the small pieces ------------------------------------------------------------------
@@ -232,6 +234,13 @@ def _natural(data: Any, where: str) -> int:
     if not isinstance(data, int) or isinstance(data, bool) or not 0 <= data < 2**63:
         raise InputInvalid(f"{where}: must be a whole number from 0 to 2^63-1, not {json.dumps(data)[:60]}")
     return data
+
+
+def _lease(data: Any, where: str) -> int:
+    try:
+        return parse_lease(data)
+    except ValueError as error:
+        raise InputInvalid(f"{where}: {error}, not {json.dumps(data)[:60]}") from None
 
 
 def _numbers(data: Any, where: str) -> dict[str, int | float]:

@@ -124,6 +124,24 @@ class Duration(Number):
         return seconds and seconds / units.SECONDS[self.name]
 
 
+class LeaseId(click.ParamType[int]):
+    name = "integer"
+
+    def __init__(self, *, may_be_zero: bool = False) -> None:
+        self._may_be_zero = may_be_zero
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        from synod.cli.lease_ids import parse_lease
+
+        try:
+            lease = parse_lease(value)
+        except ValueError as error:
+            self.fail(f"{error}, not {value!r}")
+        if not lease and not self._may_be_zero:
+            self.fail("no lease has the id 0")
+        return lease
+
+
 class Timeout(Duration):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         return min(super().convert(value, param, ctx), 1e9)  # 31 years: sockets overflow on "inf"

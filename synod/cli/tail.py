@@ -12,6 +12,7 @@ from journal.client import Journal
 from journal.commits import Commit
 from journal.security.identity import owner_of
 from synod.cli.common import Target, print_from, target_options, until_interrupted
+from synod.cli.lease_ids import lease_json
 from synod.cli.options import examples, key_bytes, option
 from synod.cli.output import emit_json
 from synod.cli.values import to_json, to_text
@@ -94,7 +95,7 @@ def _commit_json(commit: Commit, who: str) -> dict[str, Any]:
         "changes": [
             {"key": to_json(change.key), "deleted": True}
             if change.value is None
-            else {"key": to_json(change.key), "value": to_json(change.value), "lease": change.lease}
+            else {"key": to_json(change.key), "value": to_json(change.value), **lease_json(change.lease)}
             for change in commit.changes
         ],
     }

@@ -15,6 +15,7 @@ import pytest
 from journal.offers import Delete, Offer, Put
 from synod.cli.offer import TOGETHER_MAX, in_order
 from synod.local import LocalCluster
+from tests.support.waiting import until
 from tests.synod.cli.conftest import READY_S, Synod, synod_process
 
 pytestmark = pytest.mark.usefixtures("here")
@@ -218,6 +219,21 @@ def test_a_revision_in_the_future_is_refused(synod: Synod) -> None:
     assert done.code == 1
     assert "revision 999999999 is in the future" in done.err
     assert "`synod status`" in done.err
+
+
+@pytest.mark.parametrize(("given", "lease"), [("-5", 2**64 - 5), (str(2**62 + 1), 2**62 + 1)])
+def test_large_lease_ids_survive_json_readers(synod: Synod, tmp_path: Path, given: str, lease: int) -> None:
+    fields = {"lease": str(lease) if lease >= 2**63 else lease, "lease_text": str(lease)}.items()
+    until(lambda: synod("lease", "grant", "60", "--id", given).code == 0, "all members are known")
+    revision = synod("put", "j/large", "yes", "--lease", given, "--json").json["revision"]
+    assert fields <= synod("get", "j/large", "--json").json["records"][0].items()
+    assert fields <= synod("lease", "keep", "--once", "--json", "--", given).json.items()
+    commit = synod("tail", "--after", str(revision - 1), "--limit", "1", "--json").json
+    commit["changes"][0] |= {"key": "j/again", "lease": float(lease)}  # as jq rounds it
+    (file := tmp_path / "offers").write_text(json.dumps([commit, {"mutations": [{"lease_revoke": given}]}]))
+    assert synod("offer", str(file)).code == 0
+    assert synod("lease", "revoke", str(lease)).code == 2
+    assert synod("lease", "revoke", str(2**64)).code == synod("lease", "revoke", "0").code == 64
 
 
 def test_leases(synod: Synod) -> None:

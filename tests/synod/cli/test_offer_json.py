@@ -166,7 +166,7 @@ def _mutation(**fields: Any) -> dict[str, Any]:
         ),
         (_mutation(add="k", members=[1]), "offer.mutations[1].field: is missing"),
         (_mutation(lease_grant=1), "offer.mutations[1].ttl_ms: is missing"),
-        (_mutation(lease_grant="1", ttl_ms=1), "offer.mutations[1].lease_grant: must be a whole number"),
+        (_mutation(lease_grant="one", ttl_ms=1), "offer.mutations[1].lease_grant: must be a whole number"),
     ],
 )
 def test_what_is_wrong_is_named_by_its_place(offer: dict[str, Any], message: str) -> None:
