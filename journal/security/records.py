@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
@@ -61,13 +61,18 @@ class Issued(NamedTuple):
     """True if the certificate names the cluster that this one was restored from, and so is rejected."""
     earlier_expires_s: int = 0
     """The latest expiry time of the identity's earlier certificates, which may outlive this one."""
+    grant: Grant | None = None
+    """An application's keys, to show them: only the certificate grants anything."""
 
     @property
     def all_expire_s(self) -> int:
         return max(self.expires_s, self.earlier_expires_s)
 
     def pack(self) -> bytes:
-        return _pack(self._asdict() | {"serial": str(self.serial)})  # too large for many JSON parsers
+        fields = self._asdict() | {"serial": str(self.serial)}  # too large for many JSON parsers
+        if grant := fields.pop("grant"):
+            fields["grant"] = str(grant)
+        return _pack(fields)
 
 
 class Token(NamedTuple):
@@ -137,7 +142,10 @@ def read_issued(value: bytes) -> Issued:
             bool(fields.get("before_restore")),
             int(fields.get("earlier_expires_s", 0)),
         )
-        return Issued(serial, fields["authority"], expires_s, before_restore, earlier_s)
+        grant = None
+        with suppress(KeyError, ValueError):  # a later release may have further restrictions
+            grant = parse_grant(str(fields["grant"]))
+        return Issued(serial, fields["authority"], expires_s, before_restore, earlier_s, grant)
 
 
 def read_authorities(value: bytes | None) -> Authorities | None:

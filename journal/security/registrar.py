@@ -78,7 +78,8 @@ class Registrar:
         except (ValueError, TypeError) as error:
             raise InvalidRequest("public_key", str(error)) from None
         cert = x509.load_pem_x509_certificate(certificate)
-        issued = Issued(cert.serial_number, authority.fingerprint, int(cert.not_valid_after_utc.timestamp()))
+        expires_s = int(cert.not_valid_after_utc.timestamp())
+        issued = Issued(cert.serial_number, authority.fingerprint, expires_s, grant=who.grant)
         is_rotating = len(self.trusted(authorities)) > 1
         return certificate + (authority.cross_signed if is_rotating else b""), issued
 
@@ -103,7 +104,8 @@ class Registrar:
             [uri] = names.get_values_for_type(x509.UniformResourceIdentifier)
             _hosts, authority = self.read(certificate, parsed.serial_number)
             expires_s = int(parsed.not_valid_after_utc.timestamp())
-            return parse_identity(uri), Issued(parsed.serial_number, authority, expires_s)
+            who = parse_identity(uri)
+            return who, Issued(parsed.serial_number, authority, expires_s, grant=who.grant)
         except (ValueError, x509.ExtensionNotFound, InvalidRequest):
             return None
 

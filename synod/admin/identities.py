@@ -55,6 +55,8 @@ class Known(NamedTuple):
     is_revoked: bool
     before_restore: bool = False
     """Whether its certificate names the cluster that this one was restored from."""
+    grant: Grant | None = None
+    """An application's keys, in its last certificate."""
 
     def state(self, now: float) -> str:
         if self.is_revoked:
@@ -194,7 +196,9 @@ async def identities(journal: Journal) -> list[Known]:
         who, certificate = key.removeprefix(ISSUED).decode(), read_issued(record.value)
         stop = revoked.get(revoked_key(who))
         is_revoked = stop is not None and certificate.serial < revoked_below(stop.value)
-        found.append(Known(who, certificate.expires_s, is_revoked, certificate.before_restore))
+        found.append(
+            Known(who, certificate.expires_s, is_revoked, certificate.before_restore, certificate.grant)
+        )
     return _by_expiry(found)
 
 

@@ -44,6 +44,7 @@ from synod.cli.options import (
     transport_option,
 )
 from synod.cli.output import clock, emit, emit_json, emit_table, warn
+from synod.cli.values import to_json, to_text
 from synod.local.state import DIRECT_PORT_ABOVE
 
 CONFINE_HINT = (
@@ -319,9 +320,17 @@ def renew(target: Target) -> None:
 def list_(target: Target) -> None:
     """List certificates, the soonest to expire first."""
     certificates, now = with_journal(target, all_identities), time.time()
-    document = {"identities": [each._asdict() | {"state": each.state(now)} for each in certificates]}
-    rows = [(each.who, _utc(each.expires_s), each.state(now)) for each in certificates]
-    emit_table(target.as_json, document, ("identity", "expires (UTC)", "state"), rows)
+    listed, rows = [], []
+    for each in certificates:
+        fields, keys = each._asdict() | {"state": each.state(now)}, ""
+        if grant := fields.pop("grant"):
+            fields |= {"prefixes": [*map(to_json, grant.prefixes)], "read_only": grant.is_read_only}
+            keys = ", ".join(map(to_text, grant.prefixes)) + " (read-only)" * grant.is_read_only
+        listed.append(fields)
+        rows.append((each.who, _utc(each.expires_s), each.state(now), keys))
+    width = 4 if any(each.grant for each in certificates) else 3
+    columns = ("identity", "expires (UTC)", "state", "prefixes")[:width]
+    emit_table(target.as_json, {"identities": listed}, columns, [row[:width] for row in rows])
 
 
 @ca.command(

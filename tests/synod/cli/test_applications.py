@@ -92,6 +92,9 @@ def test_a_grant_lasts_from_its_token_through_renewal_until_revocation(site, syn
     site.journal(site.operator).put(b"news/a", b"fresh")
     assert synod("ca", "renew", *viewer).code == 0
     assert (folder / OWN).read_bytes() != joined and hosts_in((folder / OWN).read_bytes()) == []
+    assert "menu/, news/ (read-only)" in synod("ca", "list", *site.machines.target).out
+    listed = synod("ca", "list", "--json", *site.machines.target).json["identities"]
+    assert next(each for each in listed if each["who"] == "app/viewer")["prefixes"] == ["menu/", "news/"]
     assert "fresh" in synod("get", "news/a", *viewer).out
     assert "its keys begin with menu/, news/" in synod("get", "other", *viewer).err
     assert "it is read-only" in synod("put", "news/a", "b", *viewer).err
@@ -211,6 +214,13 @@ def test_etcds_api_confines_keys_and_leases(site):
     operator.put(b"two/b")
     one(pb.LeaseRevokeRequest(ID=own))
     assert one.items(b"one/", b"one0") == {b"one/b": b""}
+
+    copied = operator(pb.LeaseGrantRequest(ID=0x694D << 48, TTL=600)).ID  # as by copy-etcd
+    operator.put(b"one/b", lease=copied)
+    assert one.outcome(pb.LeaseKeepAliveRequest(ID=copied)) == DENIED
+    one.put(b"one/b", lease=one(pb.LeaseGrantRequest(TTL=600)).ID)
+    operator(pb.LeaseRevokeRequest(ID=copied))
+    assert one.items(b"one/", b"one0") == {b"one/b": b"v"}
 
 
 def test_locks_and_elections_obey_the_prefixes(site):
