@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from cluster.controller import Key
-from journal.client.router import Backoff
+from journal.util.backoff import Backoff
 from journal.util.lazy import dataclass
 
 Call = Callable[[Key], Awaitable[float | None]]

@@ -1,1 +1,1 @@
-"""Helpers that are not specific to the journal: addresses, files, lazy imports and terminal-safe text."""
+"""Helpers that are not specific to the journal: addresses, backoff, files, lazy imports and text."""

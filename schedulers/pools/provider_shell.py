@@ -28,9 +28,9 @@ from cluster.records.pools import JOIN_TIMEOUT_S_DEFAULT, Machine, MachineState
 from cluster.records.providers import Provider
 from cluster.state import At, ClusterState
 from cluster.update import change
-from journal.client.router import Backoff
 from journal.errors import InvalidRequest, JournalError, PermissionDenied
 from journal.offers import Delete, Offer, Put
+from journal.util.backoff import Backoff
 from journal.util.lazy import dataclass
 from schedulers.pools import provider_tokens as tokens
 from schedulers.pools.changes import MACHINES_PER_OFFER_MAX

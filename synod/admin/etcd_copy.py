@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -30,6 +30,8 @@ BATCH_OPERATIONS, BATCH_BYTES = 128, 512 * 1024
 """The size of a Txn, within etcd's default limits."""
 RENEWALS_PER_TTL: Final = 3
 RENEWAL_CHECK_S: Final = 0.2
+CLOCK_SLACK_S: Final = 2
+"""For TTLs that are rounded to seconds, and for a copy that is repeated on another machine."""
 
 
 class CopyFailed(JournalError):
@@ -47,6 +49,15 @@ class State(NamedTuple):
     unleased_keys: int
 
 
+class SharedLeases(NamedTuple):
+    """The leases of a finished copy. They got their whole TTL at ``destination`` between two Unix times."""
+
+    ids: Sequence[int] = ()
+    destination: str = ""
+    renewed_after_s: float = 0.0
+    renewed_before_s: float = 0.0
+
+
 class Copied(NamedTuple):
     revision: int
     """The source's revision that was copied."""
@@ -57,6 +68,7 @@ class Copied(NamedTuple):
     is_current: bool
     """False if the source's range has changed since ``revision``."""
     destination: State
+    shared: SharedLeases
 
 
 @dataclass
@@ -101,6 +113,45 @@ def is_unchanged(server: EtcdClient, prefix: bytes, earlier: State) -> bool:
     return unleased_keys == earlier.unleased_keys
 
 
+def lease_conflict(
+    source: EtcdClient, destination: EtcdClient, prefix: bytes, copied_revision: int, shared: SharedLeases
+) -> str:
+    """Describe what a client of ``destination`` has done with a shared lease that a copy would undo, if any.
+
+    ``is_unchanged`` cannot see that, because leases that nobody renews expire there, with their keys. Only
+    the time tells an expiry from a revocation. ``copied_revision`` is the source's at the last copy.
+    """
+    start, end = bounds(prefix)
+
+    def leased(server: EtcdClient) -> list[tuple[bytes, int, int]]:
+        records = server.records(start, end, header_of(server, prefix).revision, keys_only=True)
+        return [(record.key, record.lease, record.mod_revision) for record in records if record.lease]
+
+    present = {key for key, _lease, _mod in leased(destination)}
+    missing = {
+        lease: key for key, lease, mod in leased(source) if mod <= copied_revision and key not in present
+    }
+    for lease in shared.ids:
+        began_s = time.time()
+        left_s, ttl_s = (status := destination.time_to_live(lease)).TTL, status.grantedTTL
+        if left_s > 0 and lease in missing:
+            return f"deleted the key {missing[lease][:200]!r}"
+        if shared.destination != destination.name:
+            continue  # the time of its last renewal there is unknown
+        if not ttl_s:
+            if time.time() + CLOCK_SLACK_S < shared.renewed_after_s + source.granted_s(lease):
+                return f"revoked the lease {lease:x}"
+        else:
+            renewed_s = began_s - (ttl_s - left_s)
+            if (
+                left_s > 0
+                and renewed_s > shared.renewed_before_s + CLOCK_SLACK_S
+                and not source.granted_s(lease)
+            ):
+                return f"renewed the lease {lease:x}, which has ended at {source.name}"
+    return ""
+
+
 def differences(wanted: Iterator[pb.KeyValue], present: Iterator[pb.KeyValue]) -> Iterator[pb.RequestOp]:
     """Yield the operations that turn ``present`` into ``wanted``, which has no leases. Both are sorted."""
     old = next(present, None)
@@ -117,9 +168,15 @@ def differences(wanted: Iterator[pb.KeyValue], present: Iterator[pb.KeyValue]) -
         old = next(present, None)
 
 
-def copy(source: EtcdClient, destination: EtcdClient, prefix: bytes, tell: Callable[[str], None]) -> Copied:
+def copy(
+    source: EtcdClient,
+    destination: EtcdClient,
+    prefix: bytes,
+    earlier: SharedLeases,
+    tell: Callable[[str], None],
+) -> Copied:
     """Make the keys under ``prefix`` at ``destination`` equal to those at ``source``, and verify that.
-    ``tell`` gets the progress. Raises ``CopyFailed`` or ``EtcdFailed``."""
+    ``earlier`` is the last copy's. ``tell`` gets the progress. Raises ``CopyFailed`` or ``EtcdFailed``."""
     start, end = bounds(prefix)
     revision, wanted = header_of(source, prefix).revision, _Contents()
     was_leased: set[bytes] = set()
@@ -141,6 +198,9 @@ def copy(source: EtcdClient, destination: EtcdClient, prefix: bytes, tell: Calla
     ttls = {lease: ttl_s for lease in sorted(leases) if (ttl_s := source.granted_s(lease)) > 0}
     wanted.leased = [record for record in wanted.leased if record.lease in ttls]  # the others have just ended
     deleted -= sum(record.key in was_leased for record in wanted.leased)  # those come back
+    for lease in sorted(set(earlier.ids) - ttls.keys()):  # keys with another prefix keep a lease
+        if not source.granted_s(lease) and not destination.time_to_live(lease, keys=True).keys:
+            destination.revoke(lease)
     with _granted(destination, ttls):
         by_age = sorted(wanted.leased, key=attrgetter("create_revision"))
         for _revision, created_together in groupby(by_age, attrgetter("create_revision")):
@@ -155,8 +215,10 @@ def copy(source: EtcdClient, destination: EtcdClient, prefix: bytes, tell: Calla
                 f"the copy differs from {source.name}: a client is writing to {destination.name}"
             )
         is_current = is_unchanged(source, prefix, State(revision, wanted.unleased_keys))
+        renewed_after_s = time.time()
+    shared = SharedLeases([*ttls], destination.name, renewed_after_s, time.time())
     keys, state = wanted.unleased_keys + len(by_age), State(verified, wanted.unleased_keys)
-    return Copied(revision, keys, len(ttls), written + len(by_age), deleted, is_current, state)
+    return Copied(revision, keys, len(ttls), written + len(by_age), deleted, is_current, state, shared)
 
 
 def _put(record: pb.KeyValue) -> pb.RequestOp:

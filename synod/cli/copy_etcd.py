@@ -7,6 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 import click
+import msgpack
 
 from journal.errors import JournalError
 from journal.offers import Delete, Offer, Put
@@ -20,7 +21,7 @@ from synod.cli.output import emit, progress, warn
 
 MARKS = b"synod/etcd/copied/"
 """For each cluster of etcd, side and prefix: its ``etcd_copy.State`` at the last copy. The destination's is
-empty during a copy, and after one that was interrupted."""
+empty during a copy, and after one that was interrupted. With ``leases`` for a side: ``SharedLeases``."""
 PASSWORD_VARIABLE = "ETCDCTL_PASSWORD"
 PREFIX_BYTES_MAX = 1_024
 
@@ -79,7 +80,7 @@ def copy_etcd(
             hint = "Run it again: it goes on where it stopped." if "compacted" in error.reason else ""
             raise CommandFailed(str(error), hint=hint) from None
     facts = copied._asdict()
-    del facts["destination"]
+    del facts["destination"], facts["shared"]
     emit(
         target.as_json,
         facts,
@@ -98,16 +99,17 @@ def _copy(
     if len(set(clusters.values())) == 1:
         raise misuse("URLS are addresses of this Synod cluster, not of etcd")
     journal = once(target)
-    source_mark, mark = (
-        b"%b%016x/%b/%b" % (MARKS, clusters["etcd"], side.name.encode(), prefix)
-        for side in (source, destination)
+    source_mark, mark, leases_mark = (
+        b"%b%016x/%b/%b" % (MARKS, clusters["etcd"], side.encode(), prefix)
+        for side in (source.name, destination.name, "leases")
     )
 
     def note(*mutations: Put | Delete) -> None:
         if not isinstance(verdict := journal.offer(Offer(mutations, label="copy-etcd")), int):
             raise verdict if isinstance(verdict, JournalError) else rejected(f"{mark!r}: {verdict}")
 
-    source_record, record = journal.get_many([source_mark, mark]).records
+    source_record, record, leases_record = journal.get_many([source_mark, mark, leases_mark]).records
+    shared = etcd_copy.SharedLeases(*msgpack.unpackb(leases_record.value) if leases_record else ())
     if not replace and source_record is not None and not source_record.value:
         raise rejected(f"the last copy to {source.name} did not finish", "Repeat that, or give --replace.")
     if not replace and (record is None or record.value):
@@ -118,10 +120,18 @@ def _copy(
                 f"{destination.name} {what} with this --prefix",
                 "Check --prefix. With --replace, the copy overwrites or deletes every key that differs.",
             )
+        copied_revision = int(source_record.value.split()[0]) if source_record and source_record.value else 0
+        if record and (
+            what := etcd_copy.lease_conflict(source, destination, prefix, copied_revision, shared)
+        ):
+            raise rejected(
+                f"since the last copy, a client of {destination.name} has {what}",
+                "With --replace, the copy undoes that.",
+            )
     note(Put(mark, b""))
     with progress(f"copying from {source.name} to {destination.name}", quiet=target.as_json) as tell:
         try:
-            copied = etcd_copy.copy(source, destination, prefix, tell)
+            copied = etcd_copy.copy(source, destination, prefix, shared, tell)
         except etcd_copy.CopyDiffers:
             note(Delete(mark))
             raise
@@ -129,7 +139,11 @@ def _copy(
             warn("The copy is incomplete. Run the command again to finish it.")
             raise
     source_state = copied.revision, copied.destination.unleased_keys
-    note(Put(mark, b"%d %d" % copied.destination), Put(source_mark, b"%d %d" % source_state))
+    note(
+        Put(mark, b"%d %d" % copied.destination),
+        Put(source_mark, b"%d %d" % source_state),
+        Put(leases_mark, msgpack.packb(copied.shared)),
+    )
     return copied
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from random import Random
 from typing import Any, Final, TypeVar
 
 import grpc
@@ -12,13 +13,14 @@ from journal.errors import JournalError
 from journal.rpc.grpcio_tls import client_files, open_channel
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.access import Access
+from journal.util.backoff import Backoff
 
 T = TypeVar("T")
 Metadata = tuple[tuple[str, str], ...]
 
 PAGE_BYTES: Final = 8 * 1024 * 1024
 PAGE_KEYS_FIRST, PAGE_KEYS_MAX = 16, 4_096
-RETRY_S: Final = 0.1
+RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
 _TEMPORARY: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
@@ -83,8 +85,21 @@ class EtcdClient:
 
     def granted_s(self, lease: int) -> int:
         """Return the TTL with which ``lease`` was granted; 0 if it does not exist."""
-        request = pb.LeaseTimeToLiveRequest(ID=lease)
-        return self._unary("Lease/LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse.FromString).grantedTTL
+        return self.time_to_live(lease).grantedTTL
+
+    def time_to_live(self, lease: int, *, keys: bool = False) -> pb.LeaseTimeToLiveResponse:
+        request = pb.LeaseTimeToLiveRequest(ID=lease, keys=keys)
+        return self._unary("Lease/LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse.FromString)
+
+    def revoke(self, lease: int) -> None:
+        """End ``lease``, if it exists."""
+        try:
+            self._unary(
+                "Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=lease), pb.LeaseRevokeResponse.FromString
+            )
+        except EtcdFailed as error:
+            if "lease not found" not in error.reason:
+                raise
 
     def grant(self, lease: int, ttl_s: int) -> int:
         """Grant ``lease``, or renew it if it exists; return its TTL."""
@@ -118,6 +133,7 @@ class EtcdClient:
     def _anywhere(self, call: Callable[..., T]) -> T:
         """Run ``call`` at one member after another, until each has had a try and the timeout has passed."""
         deadline, tries = time.monotonic() + self._timeout_s, 0
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, Random())
         while True:
             channel = self._channels[self._turn % len(self._channels)]
             try:
@@ -133,7 +149,7 @@ class EtcdClient:
             ):
                 raise failure
             self._turn, self._token = self._turn + (not is_expired), ()
-            time.sleep(RETRY_S)
+            time.sleep(backoff.next_s())
 
 
 def node_channel(endpoint: str, access: Access | None) -> grpc.Channel:

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import random
 import subprocess
+import time
+from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
-from journal.rpc.client.etcd import EtcdClient
+from journal.rpc.client.etcd import EtcdClient, EtcdFailed, etcd_channel
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.credentials import OWN, TRUSTED
 from scripts.bench.tls import self_signed
@@ -96,6 +99,83 @@ def test_writes_after_the_switch_are_kept_unless_replaced_and_can_be_copied_back
     done = copy()
     assert done.code == 2 and "--replace" in done.err and contents(node) == switched
     assert copy("--back").code == 0 and contents(etcd) == switched
+
+
+@pytest.fixture
+def leased(sides):
+    """The sides after a copy of the key ``lock``, with lease 1, and of lease 2."""
+    copy, etcd, _node = sides
+    for lease in (1, 2):
+        etcd(pb.LeaseGrantRequest(ID=lease, TTL=600))
+    etcd.put(b"lock", lease=1)
+    assert copy().code == 0
+    return sides
+
+
+def pass_time(monkeypatch, seconds):
+    clock = SimpleNamespace(time=lambda: time.time() + seconds, monotonic=time.monotonic)
+    monkeypatch.setattr(etcd_copy, "time", clock)
+
+
+@pytest.mark.parametrize(
+    ("release", "error"),
+    [
+        (pb.DeleteRangeRequest(key=b"lock"), "deleted the key b'lock'"),
+        (pb.LeaseRevokeRequest(ID=1), "revoked the lease 1"),
+    ],
+)
+def test_lock_released_after_the_switch_does_not_come_back(leased, release, error):
+    copy, etcd, node = leased
+    node(release)
+    done = copy()
+    assert done.code == 2 and error in done.err and not contents(node)
+    assert copy("--back").code == 0 and not contents(etcd)
+
+
+def test_lease_that_expired_before_the_switch_comes_back(leased, monkeypatch):
+    copy, etcd, node = leased
+    node(pb.LeaseRevokeRequest(ID=1))
+    pass_time(monkeypatch, 600)
+    assert copy().code == 0 and contents(node) == contents(etcd) != []
+
+
+def test_lock_renewed_after_the_switch_outlives_its_original(leased, monkeypatch):
+    copy, etcd, node = leased
+    etcd(pb.LeaseRevokeRequest(ID=1))
+    pass_time(monkeypatch, 300)  # and the lease still has its whole TTL
+    done = copy()
+    assert done.code == 2 and "renewed the lease 1" in done.err and contents(node)
+    assert copy("--back").code == 0 and contents(etcd) == contents(node)
+
+
+def test_only_copied_leases_that_have_ended_are_revoked(leased):
+    copy, etcd, node = leased
+    node(pb.LeaseGrantRequest(ID=3, TTL=600))
+    for lease in (1, 2):
+        etcd(pb.LeaseRevokeRequest(ID=lease))
+    assert copy().code == 0 and [lease.ID for lease in node(pb.LeaseLeasesRequest()).leases] == [3]
+
+
+def test_ended_lease_keeps_its_keys_with_another_prefix(leased):
+    copy, etcd, node = leased
+    assert copy("--prefix", "lock", "--replace").code == 0
+    node.put(b"other", lease=1)
+    etcd(pb.LeaseRevokeRequest(ID=1))
+    assert copy("--prefix", "lock").code == 0 and set(node.items()) == {b"other"}
+
+
+def test_retries_back_off(monkeypatch):
+    pauses = []
+    monkeypatch.setattr(
+        "journal.rpc.client.etcd.time", SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
+    )
+    with (
+        closed_port() as port,
+        closing(EtcdClient("etcd", [etcd_channel(f"127.0.0.1:{port}", None)], 10)) as etcd,
+        pytest.raises(EtcdFailed),
+    ):
+        etcd.leases()
+    assert len(pauses) < 30
 
 
 def test_way_back_deletes_no_key_that_was_never_copied(sides):
