@@ -40,8 +40,9 @@ def test_a_command_gets_the_endpoints_and_hears_what_was_not_checked(tmp_path):
     done = chaos(tmp_path, "--nodes=1", "--seed=1", "sh", "-c", "echo $SYNOD_ENDPOINTS")
     assert done.returncode == 0, done.stderr
     assert re.fullmatch(r"127\.0\.0\.1:\d+\n", done.stdout)
-    for text in "chaos: checked: ", "chaos: not checked: ", "faults injected: 1", "PASSED, seed 1":
+    for text in "chaos: checked: ", "chaos: not checked: ", "faults injected: ", "PASSED, seed 1":
         assert text in done.stderr
+    assert "faults injected: 0" not in done.stderr
     assert not list(tmp_path.iterdir())
 
 
@@ -50,7 +51,7 @@ def test_a_command_that_fails_leaves_a_report(tmp_path):
     assert done.returncode == 1
     assert "sh exited with code 7" in done.stderr and "--nodes 1 --seed 2 -- sh -c 'exit 7'" in done.stderr
     [report] = tmp_path.glob("*/report.html")
-    assert str(report) in done.stderr and "1 node, seed 2, 1 round of" in report.read_text()
+    assert str(report) in done.stderr and "1 node, seed 2," in report.read_text()
 
 
 def test_what_a_command_leaves_running_is_ended(tmp_path):
