@@ -40,6 +40,8 @@ LEASE_ID_BITS = 52
 """Size of generated lease ids: JSON readers keep only 53 bits of a number."""
 
 FOLD_LEASES_MAX = 100_000
+"""Maximum number of leases."""
+
 FOLD_LEASE_KEYS_MAX = 10_000
 """Maximum keys bound to one lease: they are all deleted at one revision when it ends."""
 
@@ -50,7 +52,10 @@ FOLD_BINDINGS_MAX = 1_000_000
 """Maximum keys bound to all leases together."""
 
 LEASE_TTL_MS_MIN = 500
+"""Shortest TTL of a lease."""
+
 LEASE_TTL_MS_MAX = 9_000_000_000_000
+"""Longest TTL, the same as in etcd."""
 
 KEY_BYTES_MAX = 4_096
 LABEL_BYTES_MAX = 256

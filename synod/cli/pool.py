@@ -9,7 +9,7 @@ import click
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import misuse
-from synod.cli.options import YEAR_S, Duration, examples, option, options
+from synod.cli.options import YEAR_S, Decorator, Duration, examples, option, options
 from synod.cli.output import clock, emit, emit_json, emit_table, next_table, warn
 
 AUTOMATIC = "auto"
@@ -30,29 +30,39 @@ def _count(*names: str, least: int, most: int = SIZE_MAX, help: str) -> Any:
     return option(*names, type=click.IntRange(least, most), metavar="N", help=help)
 
 
-settings_options = options(
-    _count("--min", "minimum", least=0, help="Fewest machines.  [default: 0]"),
-    _count("--max", "maximum", least=0, help="Most machines.  [default: 10]"),
-    _count(
-        "--target",
-        "target_percent",
-        least=1,
-        most=100,
-        help="Percent of machines in use; the rest is spare.  [default: 100]",
-    ),
-    _time("--idle", "idle_s", help="How long a machine is not needed before it goes.  [default: 5m]"),
-    _time("--join-timeout", "join_timeout_s", help="How long an agent may be missing.  [default: 10m]"),
-    _count("--min-step", "step_min", least=1, help="Fewest machines to add at once.  [default: 1]"),
-    _count("--max-step", "step_max", least=1, help="Most machines that warm up at once.  [default: 10000]"),
-    _time("--warmup", "warmup_s", help="How long a new machine counts against --max-step.  [default: 5m]"),
-    option(
-        "--only-empty/--move-tasks",
-        "termination_protection",
-        default=None,
-        callback=_switch,
-        help="Give up only empty machines, or move tasks to empty one.  [default: move-tasks]",
-    ),
-)
+def settings_options(*, is_new: bool) -> Decorator:
+    """Return the options of a pool's settings. Only a new pool has defaults: an old one keeps its values."""
+
+    def described(text: str, default: object) -> str:
+        return f"{text}  [default: {default}]" if is_new else text
+
+    return options(
+        _count("--min", "minimum", least=0, help=described("Fewest machines.", 0)),
+        _count("--max", "maximum", least=0, help=described("Most machines.", 10)),
+        _count(
+            "--target",
+            "target_percent",
+            least=1,
+            most=100,
+            help=described("Percent of machines in use; the rest is spare.", 100),
+        ),
+        _time("--idle", "idle_s", help=described("How long a machine is not needed before it goes.", "5m")),
+        _time("--join-timeout", "join_timeout_s", help=described("How long an agent may be missing.", "10m")),
+        _count("--min-step", "step_min", least=1, help=described("Fewest machines to add at once.", 1)),
+        _count(
+            "--max-step", "step_max", least=1, help=described("Most machines that warm up at once.", SIZE_MAX)
+        ),
+        _time(
+            "--warmup", "warmup_s", help=described("How long a new machine counts against --max-step.", "5m")
+        ),
+        option(
+            "--only-empty/--move-tasks",
+            "termination_protection",
+            default=None,
+            callback=_switch,
+            help=described("Give up only empty machines, or move tasks to empty one.", "move-tasks"),
+        ),
+    )
 
 
 def _settings(given: Json) -> Json:
@@ -78,7 +88,7 @@ def pool() -> None:
 )
 @workload_options
 @click.argument("name")
-@settings_options
+@settings_options(is_new=True)
 @option(
     "--default/--no-default",
     default=None,
@@ -100,9 +110,9 @@ def create(target: AnyTarget, cluster_name: str, name: str, default: bool | None
 @workload_options
 @click.argument("name")
 @click.argument("size", required=False, metavar="[SIZE|auto]")
-@settings_options
+@settings_options(is_new=False)
 def scale(target: AnyTarget, cluster_name: str, name: str, size: str | None, **given: Any) -> None:
-    """Set a pool's size by hand, or change how it scales.
+    """Set a pool's size by hand, or change how it scales; omitted options keep their values.
 
     A size overrides demand, --min and --max until you give `auto`. Machines are drained first, and stay if
     their tasks fit nowhere else or if they hold data.

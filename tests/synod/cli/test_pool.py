@@ -53,3 +53,8 @@ def test_a_pool_from_create_to_delete(synod, here):
         journal.delete(Kind.POOL_STATUS.key(CLUSTER, "w"))
         journal.delete(Kind.POOL.key("FARGATE"))
         journal.delete(Kind.CLUSTER.key(CLUSTER))
+
+
+def test_only_a_new_pool_has_defaults(synod):
+    assert "Most machines.  [default: 10" in synod("pool", "create", "--help").out
+    assert "Most machines.  [default" not in synod("pool", "scale", "--help").out
