@@ -26,6 +26,10 @@ from scripts.reference.operators import reference
 ROOT = Path(__file__).resolve().parents[2]
 USUAL = ("timeout_s: Timeout", "at: int | None", "consistency: Consistency", "label: str")
 """Parameters whose type is given once, in the introduction."""
+BYTES = ("key", "start", "end", "name", "value")
+"""Parameters that are bytes unless they have another type."""
+SHOWN_BY_DEFAULT = r": (?:bool(?= = (?:True|False))|int(?= = \d)|float(?= = \d+\.)|(?:bytes|str)(?= = b?'))"
+"""The type of a parameter or an attribute whose default is a literal of that type."""
 INTRODUCTION = f"""# Python client
 
 This page lists the classes and functions of `journal.client`, `journal.aio`, `journal.sync` and
@@ -33,6 +37,7 @@ This page lists the classes and functions of `journal.client`, `journal.aio`, `j
 [Write a client](../tutorials/write-a-client.md).
 
 Signatures leave out these types: {", ".join(f"`{parameter}`" for parameter in USUAL)}.
+They also leave out a type that the default shows, and `bytes` for {", ".join(f"`{name}`" for name in BYTES)}.
 """
 
 
@@ -165,7 +170,8 @@ def _attributes(node: ast.ClassDef) -> Iterator[str]:
             kind = f": {ast.unparse(each.annotation)}" if isinstance(each, ast.AnnAssign) else ""
             given = "" if each.value is None or body is not node.body else ast.unparse(each.value)
             value = f" = {given}" if given not in ("", repr(name)) and "field(" not in given else ""
-            found.append(f"- `{name}{kind}{value}`{f': {text}' if text else ''}")
+            declared = re.sub(SHOWN_BY_DEFAULT, "", f"{name}{kind}{value}")
+            found.append(f"- `{declared}`{f': {text}' if text else ''}")
     if found:
         yield "\n".join(found) + "\n"
 
@@ -198,6 +204,8 @@ def _function(node: Function, heading: str) -> Iterator[str]:
 def _arguments(node: Function) -> str:
     named = re.sub(r"^(self|journal: Journal)(, )?", "", ast.unparse(node.args))
     named = named.replace("=", " = ")
+    named = re.sub(f"{SHOWN_BY_DEFAULT} = ", "=", named)
+    named = re.sub(rf"\b({'|'.join(BYTES)}): bytes(?=,|$)", r"\1", named)
     for parameter in USUAL:
         named = named.replace(f"{parameter} = ", f"{parameter.partition(':')[0]}=")
     return named

@@ -71,7 +71,12 @@ LIMITS = (
         "journal/limits.py",
         "",
     ),
-    ("What a node takes in", "An error names the limit that it ran into.", "journal/limits.py", "Limits"),
+    (
+        "What a node takes in",
+        "An error names the limit that it ran into. `journal/limits.py` also has a node's internal bounds.",
+        "journal/limits.py",
+        "Limits",
+    ),
     ("Connections and streams of a node", "", "journal/rpc/server/edge.py", "EdgeLimits"),
     ("The AWS API", "", "api/core/settings.py", "ApiSettings"),
 )
@@ -82,11 +87,14 @@ TUNING = {
     *("lease_ends_max", "lease_end_keys_max", "learn_bytes_max", "learned_bytes_max", "log_trim_step_slots"),
     *("snapshot_chunk_bytes_max", "snapshot_step_records", "scrub_records_per_step", "scrub_step_ms"),
     *("entry_offers_max", "entry_bytes_max", "late_bytes", "log_reach_bytes", "tail_recent_bytes_max"),
+    *("lease_looks_max", "peer_queue_bytes_max", "write_queue_bytes_max", "space_cache_records_max"),
+    *("scrub_interval_s", "progress_ms"),
 }
 """The portions in which a node does its work. No user sets one or runs into one, so they are not listed."""
 OPTION_DEFAULTS = {
     *("user_requests_per_s", "heartbeat_s", "requests_inflight_max", "sweep_interval_s"),
     *("token_keep_s", "stopped_keep_s", "deleted_keep_s", "log_slots_retained", "log_bytes_retained"),
+    "disk_reserve_bytes",
 }
 """Settings that are listed as the options that set them."""
 
@@ -104,19 +112,28 @@ def reference() -> str:
 
 
 def _keys() -> Iterator[str]:
-    def row(kind: Kind) -> tuple[str, ...]:
-        record = f"`{kind.record.__name__}`: " if kind.record else ""
-        kept = "" if kind.declared.reset else " †"
-        return f"`{kind.declared.pattern}`{kept}", record + kind.declared.holds
+    def key(kind: Kind) -> str:
+        return f"`{kind.declared.pattern}`{'' if kind.declared.reset else ' †'}"
+
+    def record(kind: Kind) -> str:
+        name, holds = kind.record.__name__ if kind.record else "", kind.declared.holds
+        is_obvious = "".join(holds.lower().split()[1:]) == name.lower()  # as in "Subnet: a subnet"
+        return f"`{name}`" if is_obvious else f"`{name}`: {holds}" if name else holds
 
     yield "## Keys\n"
     yield "[Security](security.md#keys) says who may write them. The API's `POST /_synod/reset` deletes all"
     yield "but those marked †.\n"
-    for title, replicated in (("Replicated in `ClusterState`", True), ("Read on demand", False)):
-        yield f"### {title}\n"
-        yield from _table(
-            ("key", "record"), [row(kind) for kind in Kind if kind.declared.replicated is replicated]
-        )
+    yield "### Replicated in `ClusterState`\n"
+    yield from _table(
+        ("key", "record"), [(key(kind), record(kind)) for kind in Kind if kind.declared.replicated]
+    )
+    yield "### Read on demand\n"
+    yield "Schedulers' state does not include these. `cluster/kinds.py` describes their records.\n"
+    by_root: dict[str, list[str]] = defaultdict(list)
+    for kind in Kind:
+        if not kind.declared.replicated:
+            by_root[kind.declared.pattern.partition("/")[0]].append(key(kind))
+    yield from (f"- {', '.join(keys)}" for keys in by_root.values())
 
 
 # -- options ------------------------------------------------------------------------------
@@ -187,6 +204,9 @@ def _name(row: Row) -> str:
 
 def _referred(rows: list[Row], described: dict[Row, str]) -> dict[str, list[Row]]:
     """Return the rows that are left to the table of an earlier command, by that command."""
+    without_defaults = {(option, "", text): usage for (option, _, text), usage in described.items()}
+    if without_defaults.keys() >= set(rows):  # a command that changes what another has created
+        described = without_defaults | described
     earlier: dict[str, list[Row]] = defaultdict(list)
     for row in rows:
         if row in described:
