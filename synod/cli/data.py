@@ -68,7 +68,9 @@ consistency_option = option(
 @click.argument("key", type=key_bytes)
 @click.argument("value", type=key_bytes)
 @option("--map", "as_map", is_flag=True, help="VALUE is a JSON object; store it as a msgpack map.")
-@option("--lease", type=LeaseId(may_be_zero=True), default=0, help="Attach the key to this lease.")
+@option(
+    "--lease", type=LeaseId(may_be_zero=True), metavar="ID", default=0, help="Attach the key to this lease."
+)
 @expect_option
 @label_option
 def put(

@@ -39,7 +39,7 @@ def lease() -> None:
 @lease.command(epilog=examples("synod lease grant 30", "synod lease grant 0.5 --id 4711 --json"))
 @target_options
 @click.argument("ttl", type=Duration(LEASE_TTL_MS_MIN / 1000, LEASE_TTL_MS_MAX // 1000), metavar="SECONDS")
-@option("--id", "number", type=LeaseId(), help="Lease id.  [default: random]")
+@option("--id", "number", type=LeaseId(), metavar="ID", help="Lease id.  [default: random]")
 def grant(target: Target, ttl: float, number: int | None) -> None:
     """Grant a lease with a TTL of SECONDS, and print its id."""
     access, rng = target.access(), secrets.SystemRandom()
