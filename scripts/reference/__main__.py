@@ -32,9 +32,8 @@ SHOWN_BY_DEFAULT = r": (?:bool(?= = (?:True|False))|int(?= = \d)|float(?= = \d+\
 """The type of a parameter or an attribute whose default is a literal of that type."""
 INTRODUCTION = f"""# Python client
 
-This page lists the classes and functions of `journal.client`, `journal.aio`, `journal.sync` and
-`journal.recipes`. `make reference` writes it from their docstrings. For an introduction, see
-[Write a client](../tutorials/write-a-client.md).
+`make reference` writes this page from the docstrings of `journal.client`, `journal.aio`, `journal.sync` and
+`journal.recipes`. Start with [Write a client](../tutorials/write-a-client.md).
 
 Signatures leave out these types: {", ".join(f"`{parameter}`" for parameter in USUAL)}.
 They also leave out a type that the default shows, and `bytes` for {", ".join(f"`{name}`" for name in BYTES)}.

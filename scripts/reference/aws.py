@@ -15,8 +15,7 @@ from api.services import SERVICES
 
 INTRODUCTION = """# AWS services
 
-The services and calls that `synod api` serves. `make reference` writes this page from the handlers. For how
-to connect, start at [the ECS API](ecs-api.md).
+`make reference` writes this page from the handlers of [the API](ecs-api.md).
 
 A call that is not listed is refused as unsupported. Every parameter of a listed call takes effect, unless it
 is listed below as:
@@ -69,8 +68,17 @@ def aws_services() -> str:
         for effect, rows in sections.items():
             if rows:
                 lines += ["", f"{effect}:", ""]
-                lines += [f"- {calls}: {names}{f' ({why})' if why else ''}" for calls, names, why in rows]
+                lines += _items(rows)
     return "\n".join(lines) + "\n"
+
+
+def _items(rows: list[tuple[str, str, str]]) -> Iterator[str]:
+    """Yield the items of a list, in which rows with the same reason share one."""
+    by_reason: dict[str, list[str]] = defaultdict(list)
+    for calls, parameters, reason in rows:
+        by_reason[reason].append(f"{calls}: {parameters}")
+    yield from (f"- {row}" for row in by_reason.pop("", ()))
+    yield from (f"- {'; '.join(same)} ({reason})" for reason, same in by_reason.items())
 
 
 def _title(service: Service[Any]) -> str:

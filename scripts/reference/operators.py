@@ -26,8 +26,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 INTRODUCTION = """# Options, metrics, limits and keys
 
-`make reference` writes this page from the code. For help with an error or an alarm, see
-[Troubleshooting](../guides/troubleshooting.md).
+`make reference` writes this page from the code.
 """
 
 CONNECTION = (
@@ -98,6 +97,9 @@ OPTION_DEFAULTS = {
 }
 """Settings that are listed as the options that set them."""
 
+DESCRIBED_KEYS = ("cluster/", "taskdef/", "pool/")
+"""Prefixes of the keys that a scheduler decides from. The others are internal to a service."""
+
 Row = tuple[str, str, str]
 """An option's names with its value, its default and its description."""
 
@@ -116,24 +118,27 @@ def _keys() -> Iterator[str]:
         return f"`{kind.declared.pattern}`{'' if kind.declared.reset else ' †'}"
 
     def record(kind: Kind) -> str:
-        name, holds = kind.record.__name__ if kind.record else "", kind.declared.holds
-        is_obvious = "".join(holds.lower().split()[1:]) == name.lower()  # as in "Subnet: a subnet"
-        return f"`{name}`" if is_obvious else f"`{name}`: {holds}" if name else holds
+        return f"`{kind.record.__name__}`" if kind.record else ""
 
+    def listed(kinds: list[Kind], *, with_records: bool) -> Iterator[str]:
+        by_root: dict[str, list[str]] = defaultdict(list)
+        for kind in kinds:
+            text = f"{key(kind)} ({record(kind)})" if with_records else key(kind)
+            by_root[kind.declared.pattern.partition("/")[0]].append(text)
+        yield "".join(f"- {', '.join(keys)}\n" for keys in by_root.values())
+
+    replicated = [kind for kind in Kind if kind.declared.replicated]
+    described = [kind for kind in replicated if kind.declared.pattern.startswith(DESCRIBED_KEYS)]
     yield "## Keys\n"
     yield "[Security](security.md#keys) says who may write them. The API's `POST /_synod/reset` deletes all"
-    yield "but those marked †.\n"
+    yield "but those marked †. `cluster/kinds.py` describes each, also those that are only listed here.\n"
     yield "### Replicated in `ClusterState`\n"
     yield from _table(
-        ("key", "record"), [(key(kind), record(kind)) for kind in Kind if kind.declared.replicated]
+        ("key", "record"), [(key(it), f"{record(it)}: {it.declared.holds}") for it in described]
     )
+    yield from listed([kind for kind in replicated if kind not in described], with_records=True)
     yield "### Read on demand\n"
-    yield "Schedulers' state does not include these. `cluster/kinds.py` describes their records.\n"
-    by_root: dict[str, list[str]] = defaultdict(list)
-    for kind in Kind:
-        if not kind.declared.replicated:
-            by_root[kind.declared.pattern.partition("/")[0]].append(key(kind))
-    yield from (f"- {', '.join(keys)}" for keys in by_root.values())
+    yield from listed([kind for kind in Kind if kind not in replicated], with_records=False)
 
 
 # -- options ------------------------------------------------------------------------------
