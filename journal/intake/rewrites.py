@@ -41,8 +41,9 @@ from journal.space.work import OPERATION, Steps
 
 TOMBSTONES_MIN: Final = 64
 """An offer is rewritten if the fold would visit this many tombstones for it."""
-MARKERS_PER_TOMBSTONE: Final = 16
-"""Passing this many of LevelDB's deletion markers, which compacted keys leave, costs as much as one."""
+MARKERS_PER_TOMBSTONE: Final = 4
+"""This many of LevelDB's deletion markers, which compacted keys leave, count as one. They are cheaper still,
+but the index underestimates them where some ranges are much busier than others."""
 
 WORTHWHILE_MAX: Final = 4_096
 """The offers for which the leader remembers that it has counted that many."""

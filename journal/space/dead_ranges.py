@@ -3,9 +3,9 @@
 A range knows its newest deletion, and is kept to about ``RANGE_DELETIONS`` of them. So a reader that needs
 the tombstones after some revision skips all older ones, except the few that share a range with a newer one.
 
-No record is read to maintain them. A deletion outside the ranges gets one of its own, and neighbors are
-merged later. A range that fills up is cut at one of the next deleted keys, and each part is assumed to hold
-half. Two ranges may share a bound. That key belongs to the second.
+The fold notes a deletion without reading a record. A key outside the ranges gets one of its own, and
+neighbors are merged later. A range that fills up is cut at one of the next deleted keys, and each part is
+assumed to hold half. Two ranges may share a bound. That key belongs to the second.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ DeadRange = tuple[bytes, bytes, int, int]
 
 
 def add(ranges: list[DeadRange], key: bytes, revision: int, count: int) -> None:
-    """Note ``count`` deletions of ``key``, the last at ``revision``."""
+    """Note ``count`` deletions of ``key``, the last at ``revision``. With none, only cover the key."""
     index = bisect_left(ranges, (key + b"\0",))
     if not index or ranges[index - 1][1] < key:
         ranges.insert(index, (key, key, revision, count))
@@ -38,6 +38,12 @@ def add(ranges: list[DeadRange], key: bytes, revision: int, count: int) -> None:
             ranges[index] = key, last, max(newest, revision), total - total // 2
         else:
             ranges[index - 1] = first, last, max(newest, revision), total
+
+
+def ending_at(ranges: list[DeadRange], key: bytes) -> int | None:
+    """Return the index of the range that begins before ``key`` and ends with it, if there is one."""
+    index = bisect_left(ranges, (key,)) - 1
+    return index if index >= 0 and ranges[index][1] == key else None
 
 
 def overlapping(ranges: list[DeadRange], start: bytes, end: bytes) -> list[DeadRange]:

@@ -653,9 +653,9 @@ class Space:
             return [*self.versions.settle_step(self.compacted, max_records), self._state()]
         live = self.versions.live
         writes = self.index_step() if live.needs_reindex and self.is_compacting else []
-        return (
-            writes if live.needs_reindex else writes + self.versions.compact_step(self.compacted, max_records)
-        )
+        if not live.needs_reindex and self.is_compacting:
+            writes += self.versions.compact_step(self.compacted, max_records) + live.writes(self.revision)
+        return writes
 
     def shorten_replay(self, max_records: int) -> list[Write]:
         """Return about ``max_records`` of the oldest deferred writes, if a start would replay many slots.
@@ -684,11 +684,12 @@ class Space:
 
     def copy_step(self, bytes_max: float) -> tuple[list[Write], int]:
         """Copy a span that waits for it (``copies``), unless all copies might then exceed ``bytes_max``.
-        Return (writes to store like ``compact_step``'s, the bytes read)."""
+        Return (writes to store like ``compact_step``'s, the bytes read or, if they are more, written)."""
         assert not self._is_broken, "a slot is being folded"
         live = self.versions.live
         size = self.versions.copy_span(self.revision, bytes_max) if live.copies.waiting else 0
-        return live.writes(self.revision), size
+        writes = live.writes(self.revision)
+        return writes, max(size, sum([len(raw or b"") for _key, raw in writes]))
 
     def drop_copies(self, bytes_max: float) -> list[Write]:
         """Delete some copies, if all exceed ``bytes_max``. Store the result like ``compact_step``'s."""

@@ -30,11 +30,11 @@ from itertools import islice
 from typing import Final
 
 from journal.errors import RecordDamaged
-from journal.space import spans
+from journal.space import dead_ranges, spans
 from journal.space.copies import Copies, piece_key
 from journal.space.range_set import between
 from journal.space.recent import RecentKeys
-from journal.space.record import CREATED, PAYLOAD, Stored, Superseded
+from journal.space.record import CREATED, MODIFIED, PAYLOAD, VERSION, Stored, Superseded
 from journal.space.spans import Header, Row, Span
 from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
@@ -48,6 +48,8 @@ REPLAY_KEYS_MAX: Final = 8_192
 REPLAY_LISTED_BYTES: Final = 1_024
 """A large index waits for one changed key per this many listed bytes, if that is more. Otherwise scattered
 changes would each rewrite a whole span."""
+REPLAY_KEYS_PER_RANGE: Final = 2
+"""Likewise it waits for this many changed keys per dead range that it would rewrite."""
 REPLAY_KEY_BYTES: Final = 2_048
 """This many bytes of log count as one more changed key, because looking up a key reads its value."""
 REINDEX_ROWS_MAX: Final = 1_024
@@ -58,7 +60,7 @@ REINDEX_ROWS_PER_DELETION: Final = 4
 WEIGHTS_MAX: Final = 65_536
 """The large deleted values that are remembered until their spans are reindexed."""
 PART_SPANS: Final = 32
-"""The spans without live keys that one part of a read may pass."""
+"""The spans that one part of a read may pass, beyond those that its keys should fill."""
 SORTED_TOGETHER: Final = 16 * ROWS_TOGETHER
 """Changed keys that one step of a fold sorts into created, deleted and overwritten ones."""
 
@@ -87,8 +89,12 @@ class LiveKeys:
         """For keys in unlisted spans, what their deleted values added to ``Span.dead``."""
         self._changes = 0
         """The keys changed so far, the unit of ``REPLAY_KEYS_MAX``."""
-        self._unsaved: OrderedDict[Span, tuple[int, int]] = OrderedDict()
-        """The spans that differ from their records, each with (``_changes``, revision) before it did."""
+        self._unsaved: OrderedDict[Span, tuple[int, int, int]] = OrderedDict()
+        """The spans that differ from their records, each with (``_changes``, revision, its dead ranges) from
+        before it did."""
+        self._unsaved_ranges = 0
+        self._narrowed: dict[Span, None] = {}
+        """The spans that the current sweep of compacted records has changed (``narrow``)."""
         self._checkpoint = 0, 0
         """(``_changes``, revision) up to which the stored header says that all spans are stored."""
         self._due: dict[bytes, Span | bytes | None] = dict([spans.sentinel(spans.LAST_SENTINEL)])
@@ -112,28 +118,30 @@ class LiveKeys:
         is_listed, knows_deletions = self._spans[first].keys is not None, since >= self._recent.floor
         keys: list[bytes] = []
         deleted: list[bytes] = []
-        has_deletions = False
+        has_recent_deletions = False
         following: bytes | None = None
         for span in self._spans[first : first + PART_SPANS + 2 * keys_max // spans.SPAN_KEYS]:
             if is_listed != (span.keys is not None) or len(keys) + len(deleted) > keys_max:
                 break
             following = span.end if span.end and (not end or span.end < end) else None
-            low, iterated = max(start, span.start), None
+            iterated = None
             if span.deleted_at > since and knows_deletions:
-                has_deletions = True
+                has_recent_deletions = True
             elif span.deleted_at > since:
+                low = max(start, span.start)
                 iterated = _collect_deleted(span, since, low, following or end, deleted, keys_max)
-            if iterated and iterated[0] == start:
-                return None, iterated[1] if not end or iterated[1] < end else None
+            if iterated is not None:
+                following, iterated_end = iterated
+                if following == start:
+                    return None, iterated_end if not end or iterated_end < end else None
             if span.keys:
-                keys += between(span.keys, start, iterated[0] if iterated else end, keys_max + 1)
-            if iterated or following is None:
-                following = iterated[0] if iterated else None
+                keys += between(span.keys, start, following or end, keys_max + 1)
+            if iterated is not None or following is None:
                 break
         if not is_listed:
             return None, following
-        if has_deletions:
-            deleted = self._recent.keys_after(since, start, following or end, keys_max + 1)
+        if has_recent_deletions:
+            deleted += self._recent.keys_after(since, start, following or end, keys_max + 1)
             deleted += between(self._folding, start, following or end, keys_max + 1)
         keys = sorted({*keys, *deleted}) if deleted else keys
         return (keys[:keys_max], keys[keys_max]) if len(keys) > keys_max else (keys, following)
@@ -222,6 +230,28 @@ class LiveKeys:
             index = bisect_right(self._starts, span.start) - 1
             self._reshape(index, [self._spans[index]])
 
+    def narrow(self, key: bytes, compacted: int) -> None:
+        """Prepare for the removal of the compacted tombstone of ``key``. An iterator relies on the record at
+        the end of a dead range to stop it, so a range that ends there is read, and replaced by exact ones."""
+        span = self._spans[bisect_left(self._starts, key) - 1]
+        if (index := dead_ranges.ending_at(span.tombstones, key)) is None:
+            return
+        first, _last, newest, count = span.tombstones[index]
+        rows, end = self._read(first, key, REINDEX_ROWS_MAX) if newest > compacted else ([], key)
+        exact = [
+            (deleted, deleted, record[MODIFIED], 1)
+            for deleted, record in rows
+            if not record[VERSION] and record[MODIFIED] > compacted
+        ]
+        unread = [(end, key, newest, count)] if end != key else []
+        span.tombstones[index : index + 1] = dead_ranges.merged(exact, 1) + unread
+        self._narrowed[span] = None
+
+    def swept(self) -> None:
+        """Have the spans stored that ``narrow`` has changed."""
+        self._due.update({spans.span_key(span.start): span for span in self._narrowed})
+        self._narrowed.clear()
+
     def _update(
         self, keys: list[bytes], records: dict[bytes, Stored], weights: dict[bytes, int], before: int
     ) -> None:
@@ -248,8 +278,13 @@ class LiveKeys:
 
     def _note_change(self, span: Span, before: int) -> None:
         if span not in self._unsaved:
-            self._unsaved[span] = self._changes, before
+            self._unsaved[span] = self._changes, before, len(span.tombstones)
+            self._unsaved_ranges += len(span.tombstones)
         self.copies.review(span)
+
+    def _forget_changes(self, span: Span) -> None:
+        self._unsaved_ranges -= self._unsaved.pop(span, (0, 0, 0))[2]
+        self._narrowed.pop(span, None)
 
     def _outdate(self, keys: list[bytes], records: dict[bytes, Stored], before: int) -> None:
         """Note in the copies of their spans that ``keys`` changed after revision ``before``."""
@@ -274,17 +309,8 @@ class LiveKeys:
 
     def reindex(self, rows_max: int = REINDEX_ROWS_MAX) -> int:
         """Reindex the start of a waiting span; return how many records it read. Raises ``RecordDamaged``."""
-        span, rows_max = next(iter(self._to_reindex)), min(rows_max, REINDEX_ROWS_MAX)
-        rows: list[Row] = []
-        end, size = span.end, 0
-        for row in self._read_rows(span.start, span.end, rows_max + 1):
-            if len(row[0]) == spans.SENTINEL_BYTES:
-                continue
-            if len(rows) == rows_max or size > REINDEX_BYTES_MAX:
-                end = row[0]
-                break
-            rows.append(row)
-            size += len(row[1][PAYLOAD])
+        span = next(iter(self._to_reindex))
+        rows, end = self._read(span.start, span.end, min(rows_max, REINDEX_ROWS_MAX))
         weights = {key: self._weights.pop(key) for key, _record in rows if key in self._weights}
         pieces = spans.reindexed(span, rows, end, weights, self._listed_bytes / LISTED_BYTES_MAX)
         records = dict(rows)
@@ -294,6 +320,19 @@ class LiveKeys:
             pieces.append(spans.unindexed(end, span.end))
         self._reshape(bisect_left(self._starts, span.start), pieces)
         return 1 + len(rows)
+
+    def _read(self, start: bytes, end: bytes, rows_max: int) -> tuple[list[Row], bytes]:
+        """Return the first records of a range, with all tombstones, and the key up to which they reach."""
+        rows: list[Row] = []
+        size = 0
+        for row in self._read_rows(start, end, rows_max + 1):
+            if len(row[0]) == spans.SENTINEL_BYTES:
+                continue
+            if len(rows) == rows_max or size > REINDEX_BYTES_MAX:
+                return rows, row[0]
+            rows.append(row)
+            size += len(row[1][PAYLOAD])
+        return rows, end
 
     def _reshape(self, index: int, pieces: list[Span]) -> None:
         """Replace a span by ``pieces``, and join them with each other and its neighbors where possible."""
@@ -315,7 +354,7 @@ class LiveKeys:
             if span not in kept:
                 self._count(span, -1)
                 self._to_reindex.pop(span, None)
-                self._unsaved.pop(span, None)
+                self._forget_changes(span)
                 self.copies.remove(span)
                 self._due[spans.span_key(span.start)] = None
         for span in new:
@@ -352,11 +391,11 @@ class LiveKeys:
             return []
         self._checkpoint = self._changes, revision
         while self._unsaved:
-            span, since = next(iter(self._unsaved.items()))
-            if not self._is_overdue(*since):
-                self._checkpoint = since
+            span, (changes, before, _ranges) = next(iter(self._unsaved.items()))
+            if not self._is_overdue(changes, before):
+                self._checkpoint = changes, before
                 break
-            del self._unsaved[span]
+            self._forget_changes(span)
             self._due[spans.span_key(span.start)] = span
         writes: list[Write] = [
             (SPANS, Header(self._checkpoint[1], revision, self.needs_merge).with_checksum())
@@ -368,7 +407,11 @@ class LiveKeys:
 
     def _is_overdue(self, changes: int, revision: int) -> bool:
         """Return whether a restart could not catch up from that point, or only with too many lookups."""
-        changes_max = max(REPLAY_KEYS_MAX, self._listed_bytes // REPLAY_LISTED_BYTES)
+        changes_max = max(
+            REPLAY_KEYS_MAX,
+            self._listed_bytes // REPLAY_LISTED_BYTES,
+            REPLAY_KEYS_PER_RANGE * self._unsaved_ranges,
+        )
         return self._changes - changes > changes_max or revision < self._recent.floor
 
     def restore(self, reader: Reader, state: State) -> int:

@@ -86,7 +86,7 @@ class Span:
     used: list[DeadRange] = field(default_factory=list)
     """If listed: roughly where keys were ever deleted, uncounted. Keys elsewhere need not stay listed."""
     tombstones: list[DeadRange] = field(default_factory=list)
-    """If listed: the ranges that hold all its tombstones after the compaction revision."""
+    """If listed: ranges that hold all its tombstones after the compaction revision, and maybe older ones."""
     copy: Copy | None = None
     merged_to: int = 0
     """The length of ``tombstones`` after they were last merged. Not stored."""

@@ -551,9 +551,12 @@ class Versions:
             end, key = NUMBER.unpack_from(stored_key, 1)[0], stored_key[9:]
             record = self._peek(key)
             if not record[VERSION] and record[MODIFIED] == end:
+                self.live.narrow(key, compacted)
                 writes.append((CURRENT + key, None))
                 self._uncache(key)
         self._cursor = rows[-1][0] + b"\0" if len(rows) == max_records else stop
+        if self._cursor == stop:
+            self.live.swept()
         writes.append((SWEPT, with_checksum(SWEPT, self._cursor)))
         return writes
 

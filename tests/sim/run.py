@@ -101,7 +101,7 @@ def _format(options: Options) -> Iterator[None]:
         (journal.space.spans, "SPAN_RANGES", (1, 1_024, 3)[options.seed // 6 % 3]),
         (journal.space.spans, "GAPS_KEPT", (0, 7, 1)[options.seed // 7 % 3]),
         (journal.space.dead_ranges, "RANGE_DELETIONS", (2, 128, 5)[options.seed // 9 % 3]),
-        (journal.intake.rewrites, "TOMBSTONES_MIN", (256, 1, 256, 3, 256, 1, 256)[options.seed % 7]),
+        (journal.intake.rewrites, "TOMBSTONES_MIN", (64, 1, 64, 3, 64, 1, 64)[options.seed % 7]),
         # So that the check of an old condition on a few keys is a long one (``intake.aside``).
         (journal.intake.rewrites, "OPERATION", 20 if options.seed % 7 in (1, 3) else OPERATION),
         (journal.intake.rewrites, "ROWS_TOGETHER", 3 if options.seed % 7 in (1, 3) else ROWS_TOGETHER),

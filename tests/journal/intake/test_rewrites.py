@@ -59,6 +59,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 300)
     monkeypatch.setattr("journal.space.spans.SPAN_KEYS", 4)
     monkeypatch.setattr(rewrites, "TOMBSTONES_MIN", 10)
+    monkeypatch.setattr(rewrites, "MARKERS_PER_TOMBSTONE", 16)
     monkeypatch.setattr(rewrites, "ROWS_TOGETHER", 4)
     for module in ("space.conditions", "space.reached", "intake.rewrites"):
         monkeypatch.setattr(f"journal.{module}.FOLD_SCAN_RECORDS_MAX", 500)

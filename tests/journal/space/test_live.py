@@ -584,6 +584,48 @@ def test_span_is_split_for_its_tombstones_until_they_are_compacted(
     assert len(span.tombstones) <= 4 * spans.GAPS_KEPT and not scrubbed(world.storage)
 
 
+@pytest.mark.usefixtures("small_spans")
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_dead_range_whose_last_key_is_compacted_does_not_lead_into_the_markers_behind_it(
+    is_restarted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 100)
+    world = World(storage=CountingStorage())
+    commit(world, [Put(b"z", b"")])
+    come_and_go(world, [b"a0", *DEAD["after"]])
+    [span] = world.space.versions.live._spans
+    span.tombstones = [(b"a0", DEAD["after"][0], 2, 2), *span.tombstones[2:]]
+    then = world.space.revision
+    come_and_go(world, [b"a1", b"a2", b"a3"])
+    commit(world, [Put(b"z" * 200, b"")])
+    world.compact(then)
+    world.flush()
+    world.compact_all(100)
+    if is_restarted:
+        restart(world)
+    rows = []
+    assert work_of(world, lambda: rows.extend(world.space.versions.rows(b"a", b"q", 9, since=then)[0])) < 20
+    assert [key for key, _record in rows] == [b"a1", b"a2", b"a3"]
+
+
+@pytest.mark.usefixtures("small_spans")
+def test_scattered_deletions_rewrite_a_constant_number_of_dead_ranges_each(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def pack_span(span: spans.Span) -> bytes:
+        packed.append(len(span.tombstones))
+        return original(span)
+
+    monkeypatch.setattr(dead_ranges, "RANGE_DELETIONS", 4)
+    monkeypatch.setattr(spans, "SPAN_RANGES", 64)
+    world, packed, original = World(), list[int](), spans.pack_span
+    keys = random.Random(1).sample(DEAD["before"] + DEAD["after"], 4_000)
+    come_and_go(world, keys[:3_000])
+    monkeypatch.setattr(spans, "pack_span", pack_span)
+    come_and_go(world, keys[3_000:])
+    assert sum(packed) < 4 * 1_000
+
+
 def test_compaction_keeps_exactly_the_ranges_with_a_later_tombstone() -> None:
     span = spans.Span(b"", b"", keys=[], tombstones=[(b"a", b"b", 5, 2), (b"c", b"d", 6, 2)])
     span.compact(5)
