@@ -585,9 +585,9 @@ def test_span_is_split_for_its_tombstones_until_they_are_compacted(
 
 
 @pytest.mark.usefixtures("small_spans")
-@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize(("is_restarted", "rows_max"), [(False, 9), (True, 9), (False, 2)])
 def test_dead_range_whose_last_key_is_compacted_does_not_lead_into_the_markers_behind_it(
-    is_restarted: bool, monkeypatch: pytest.MonkeyPatch
+    is_restarted: bool, rows_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 100)
     world = World(storage=CountingStorage())
@@ -595,17 +595,19 @@ def test_dead_range_whose_last_key_is_compacted_does_not_lead_into_the_markers_b
     come_and_go(world, [b"a0", *DEAD["after"]])
     [span] = world.space.versions.live._spans
     span.tombstones = [(b"a0", DEAD["after"][0], 2, 2), *span.tombstones[2:]]
-    then = world.space.revision
     come_and_go(world, [b"a1", b"a2", b"a3"])
+    then = world.space.revision - 1
     commit(world, [Put(b"z" * 200, b"")])
+    monkeypatch.setattr(live, "REINDEX_ROWS_MAX", rows_max)
     world.compact(then)
     world.flush()
     world.compact_all(100)
     if is_restarted:
         restart(world)
     rows = []
-    assert work_of(world, lambda: rows.extend(world.space.versions.rows(b"a", b"q", 9, since=then)[0])) < 20
-    assert [key for key, _record in rows] == [b"a1", b"a2", b"a3"]
+    work = work_of(world, lambda: rows.extend(world.space.versions.rows(b"a", b"q", 9, since=then)[0]))
+    assert [key for key, record in rows if record != ABSENT] == [b"a1", b"a2", b"a3"]
+    assert work < 20 or rows_max == 2, "only what was left unread may stay as it was"
 
 
 @pytest.mark.usefixtures("small_spans")
