@@ -13,7 +13,7 @@ from pathlib import Path
 
 import click
 
-from synod.cli.failures import CommandFailed, misuse, validating
+from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option
 
 NOT_CHECKED = (
@@ -34,7 +34,7 @@ class _CannotStart(Exception):
     context_settings={"allow_interspersed_args": False},
     epilog=examples("synod chaos -- go test ./...", "synod chaos --nodes 5 --seed 17 -- ./soak.sh"),
 )
-@option("--nodes", type=int, default=3, show_default=True, help="Number of nodes.")
+@option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of nodes.")
 @option("--seed", type=int, help="Determines the faults.  [default: random]")
 @click.argument("command", nargs=-1, required=True)
 def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
@@ -51,8 +51,7 @@ def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
     is_kept = False
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        with validating():
-            planned = plan(folder, nodes)
+        planned = plan(folder, nodes)
         is_kept = True  # an error may refer to a log
         with closing(Cluster(folder, planned, say=_say)) as cluster:
             with cluster.chaos(seed) as seed:

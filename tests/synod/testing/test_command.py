@@ -79,7 +79,7 @@ def test_a_script_without_an_interpreter_is_a_usage_error(tmp_path):
 
 @pytest.mark.parametrize(
     ("arguments", "error"),
-    [(["no-such-program"], "not an executable program"), (["--nodes=0", "true"], "from 1 to 9, got 0")],
+    [(["no-such-program"], "not an executable program"), (["--nodes=0", "true"], "'--nodes': 0 is not in")],
 )
 def test_bad_input_starts_nothing(tmp_path, arguments, error):
     done = chaos(tmp_path, *arguments)
