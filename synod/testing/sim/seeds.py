@@ -5,11 +5,13 @@ from __future__ import annotations
 import inspect
 import os
 import random
+import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import zip_longest
 from typing import NamedTuple
+from unittest.mock import patch
 
 import trio
 
@@ -20,13 +22,14 @@ from synod.testing.sim import determinism
 from synod.testing.sim.guard import Guard
 from synod.testing.sim.host import leaves_of
 from synod.testing.sim.simulation import CommitRecorder, Simulation, draw, play
-from synod.testing.sim.world import World
+from synod.testing.sim.world import RUN_ENDS, World
 
 Scenario = Callable[[Simulation], Awaitable[object]]
 
 SEEDS = 100
 VIRTUAL_S_MAX = 600.0
 FAULTS_SHOWN = 20
+DIFFERENCE_CHARS = 400
 _NODE_EVENTS = ("KILLED", "POWER LOST", "PAUSED", "STOPPED", "FAILED", "leader.elected")
 
 
@@ -87,6 +90,9 @@ class Simulator:
                 raise cause from None
         if guard.error:
             raise self._failure(world, str(guard.error)) from guard.error
+        if world.violations and world.violations[0].rule == RUN_ENDS:
+            advice = "stop endless clients with trio.move_on_after"
+            return _Run(world, f"the scenario still runs after {VIRTUAL_S_MAX:g} virtual s: {advice}")
         if world.violations:
             return _Run(world, f"violated: {world.violations[0]}")
         if cause:
@@ -104,10 +110,13 @@ class Simulator:
         __tracebackhide__ = True
         for first, second in zip_longest(run.events(), again.events(), fillvalue="nothing"):
             if first != second:
+                same = next(at for at, (one, other) in enumerate(zip_longest(first, second)) if one != other)
+                if same > DIFFERENCE_CHARS // 2:  # or the difference might be cut off
+                    first, second = (f"…{event[same - DIFFERENCE_CHARS // 2 :]}" for event in (first, second))
                 raise SimulationFailed(
                     f"the code is not deterministic: two runs of seed {run.world.options.seed} differ.\n"
-                    f"  first:  {first[:300]}\n  second: {second[:300]}\n"
-                    "Use trio.current_time() and the functions of random, not time, uuid or secrets;"
+                    f"  first:  {first[:DIFFERENCE_CHARS]}\n  second: {second[:DIFFERENCE_CHARS]}\n"
+                    "Use trio.current_time(), not time or datetime; give each random.Random a seed;"
                     " sort sets; and keep no state outside the scenario."
                 ) from run.cause or again.cause
 
@@ -118,7 +127,9 @@ class Simulator:
             if not line.column or line.text.startswith(_NODE_EVENTS)
         ]
         seed = world.options.seed
-        lines = [f"seed {seed} failed: {problem}", "last events:", *faults[-FAULTS_SHOWN:]]
+        if self._seed is None and (earlier := len(faults) - FAULTS_SHOWN) > 0:
+            faults[:earlier] = [f"  … and {earlier} before these, which the command below shows"]
+        lines = [f"seed {seed} failed: {problem}", "events:", *faults]
         command = f"{self._command} --synod-seed={seed}"
         if (hash_seed := os.environ.get("PYTHONHASHSEED", "")).isdigit():
             command = f"PYTHONHASHSEED={hash_seed} {command}"
@@ -127,9 +138,16 @@ class Simulator:
 
 @contextmanager
 def _seeded_random(seed: int) -> Iterator[None]:
-    state = random.getstate()
+    """Seed ``random``, and for this thread the source of ``secrets`` and ``uuid4``: a recipe uses it too."""
+    state, thread, real_urandom = random.getstate(), threading.get_ident(), os.urandom
+    entropy = random.Random(f"synod-sim/{seed}/urandom")
+
+    def urandom(size: int, /) -> bytes:
+        return entropy.randbytes(size) if threading.get_ident() == thread else real_urandom(size)
+
     random.seed(seed)
     try:
-        yield
+        with patch.object(os, "urandom", urandom), patch.object(random, "_urandom", urandom):
+            yield
     finally:
         random.setstate(state)

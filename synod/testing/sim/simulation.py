@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
 import itertools
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
@@ -96,12 +97,18 @@ class Simulation:
         self._world = world
         self._numbers = itertools.count(1)
         self._is_running = False
+        self._unawaited_runs = 0
 
-    async def run(self, *clients: Callable[[Journal], Awaitable[T]]) -> list[T]:
+    def run(self, *clients: Callable[[Journal], Awaitable[T]]) -> Coroutine[Any, Any, list[T]]:
         """Run each function as a process with a journal of its own, under faults; return their results.
 
         The faults end after 60 virtual seconds, or when this returns or is cancelled.
         """
+        self._unawaited_runs += 1
+        return self._run(clients)
+
+    async def _run(self, clients: tuple[Callable[[Journal], Awaitable[T]], ...]) -> list[T]:
+        self._unawaited_runs -= 1
         if self._is_running:
             raise RuntimeError("sim.run is already running: pass all concurrent clients to one call")
         if not clients or not all(map(callable, clients)):
@@ -112,7 +119,7 @@ class Simulation:
         async def run_client(process: Process, client: Callable[[Journal], Awaitable[T]]) -> None:
             with process.freezer.enclosing():
                 async with self._connect(process.name, process) as journal:
-                    results[process] = await client(journal)
+                    results[process] = await _call_async(client, journal)
 
         self._is_running = self._world.is_storm = self._world.network.is_faulty = True
         try:
@@ -191,4 +198,12 @@ async def play(world: World, scenario: Callable[[Simulation], Awaitable[object]]
     connector, patient = SimConnector(world, _SCENARIO_PLACE), ClientConfig(timeout_s=60.0)
     async with simulation._connect("scenario", connector, patient) as simulation.journal:
         await simulation.journal.revision()
-        await scenario(simulation)
+        await _call_async(scenario, simulation)
+    if simulation._unawaited_runs:  # or the test would pass without its clients
+        raise RuntimeError("sim.run ran nothing: write `await sim.run(...)`")
+
+
+def _call_async(function: Callable[[Any], Awaitable[T]], argument: object) -> Awaitable[T]:
+    if not inspect.isawaitable(result := function(argument)):
+        raise TypeError(f"expected an async function, got {getattr(function, '__name__', function)}")
+    return result

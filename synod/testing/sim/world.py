@@ -15,6 +15,7 @@ from synod.testing.sim.observer import Observer
 from synod.testing.sim.recorder import MemoryRecorder
 from synod.testing.sim.settings import Settings, endpoint
 
+RUN_ENDS = "a run ends"
 VIRTUAL_S_MAX = 2_000.0
 """A run that has not ended after this many virtual seconds is considered hung."""
 
@@ -43,7 +44,7 @@ class World(Agenda):
         membership = membership_of(self.options)
         try:
             with self.scope:
-                self.at(limit_s, lambda: self.violate("a run ends", f"not after {limit_s:g} virtual s"))
+                self.at(limit_s, lambda: self.violate(RUN_ENDS, f"not after {limit_s:g} virtual s"))
                 async with trio.open_nursery() as self.nursery:
                     self.nursery.start_soon(self.run_agenda)
                     self.nursery.start_soon(self.watch.run)

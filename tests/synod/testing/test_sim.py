@@ -1,23 +1,25 @@
 """The fixture ``synod_sim``: its faults, its reports, and what it refuses."""
 
+import ast
 import itertools
 import os
 import random
 import re
+import secrets
 import shlex
 import socket
 import subprocess
 import sys
 import threading
 import time
+import uuid
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import trio
 
-from cluster import offers
-from cluster.records import ContainerDefinition, TaskDefinition
+from journal import recipes
 from journal.client.reads import Reads
 from journal.errors import JournalError
 from synod.testing.sim import determinism, guard, seeds
@@ -31,6 +33,9 @@ TUTORIAL = (ROOT / "docs/tutorials/test-your-application.md").read_text()
 COUNTER, COUNTER_FIX, GUESTS, GUESTS_FIX = re.findall(
     r"```python\n(.*?)```", TUTORIAL.split("## Find rare bugs in the simulator")[1], re.DOTALL
 )[:4]
+[REGISTRATION] = re.findall(
+    r"```python\n(.*?)```", (ROOT / "docs/reference/testing.md").read_text(), re.DOTALL
+)
 simulate = Simulator("pytest")
 
 
@@ -61,7 +66,10 @@ def test_the_tutorials_blind_retry_fails_and_the_printed_command_repeats_it(tmp_
     assert first[0].splitlines()[0] in TUTORIAL
     assert f"repeat it: {first[1]}\n" in TUTORIAL
     assert re.search(r"replies to client-\d are lost|is paused|are delayed", first[0])
-    assert report(shlex.split(first[1]), "2")[0] == first[0].replace("HASHSEED=1", "HASHSEED=2")
+    lines = first[0].replace("HASHSEED=1", "HASHSEED=2").splitlines()
+    again, shown = report(shlex.split(first[1]), "2")[0].splitlines(), seeds.FAULTS_SHOWN + 1
+    assert (again[0], again[-shown:]) == (lines[0], lines[-shown:])
+    assert f"and {len(again) - len(lines) + 1} before these" in lines[-shown - 1]
 
 
 @pytest.mark.parametrize(
@@ -94,9 +102,7 @@ def everywhere_with(fill_free):
                     if len(scheduler.tasks()) == 2:
                         return
 
-        container = ContainerDefinition(name="main", command=("true",), memory=64)
-        definition = TaskDefinition(family="logs", revision=1, container_definitions=(container,))
-        await sim.journal.offer(offers.register_task_definition(definition))
+        await eval(compile(REGISTRATION, "testing.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), {"sim": sim})
         for name, rack in ("a", "r1"), ("b", "r1"), ("c", "r2"):
             await sim.add_instance(name, attributes={"rack": rack})
         with trio.move_on_after(90):
@@ -215,6 +221,37 @@ def test_results_come_in_the_order_of_the_clients_and_random_is_seeded(nodes):
     Simulator("pytest", nodes=nodes)(scenario, seeds=3)
 
 
+def test_recipes_and_the_systems_randomness_repeat_with_the_seed():
+    drawn, real_urandom = [], os.urandom
+
+    async def client(journal):
+        with suppress(JournalError):
+            await recipes.enqueue(journal, b"queue", b"item")
+            async with recipes.take(journal, b"queue"), recipes.semaphore(journal, b"permits", 2):
+                await recipes.count(journal, b"count")
+            async with recipes.double_barrier(journal, b"barrier", 1):
+                pass
+
+    async def scenario(sim):
+        drawn.append((uuid.uuid4(), secrets.token_hex()))
+        await sim.run(client)
+
+    simulate(scenario, seeds=2)
+    assert drawn[0] == drawn[1] != drawn[2] == drawn[3]
+    assert os.urandom is random._urandom is real_urandom
+
+
+def test_a_repeated_seed_shows_the_events_that_were_left_out(monkeypatch):
+    async def fails(_journal):
+        raise KeyError
+
+    monkeypatch.setattr(seeds, "FAULTS_SHOWN", 1)
+    with pytest.raises(SimulationFailed, match=r"events:\n.* 1 before these.*\n.*HEALED"):
+        simulate(with_client(fails))
+    with pytest.raises(SimulationFailed, match=r"events:\n.*leader.elected.*\n.*HEALED"):
+        Simulator("pytest", seed=1)(with_client(fails))
+
+
 # -- what cannot be simulated --------------------------------------------------------------------------
 
 
@@ -222,6 +259,12 @@ def test_code_that_is_not_deterministic_is_reported():
     numbers = itertools.count()
     with pytest.raises(SimulationFailed, match=r"(?s)not deterministic.*'value': '0'.*'value': '1'"):
         simulate(lambda sim: sim.journal.put(b"a", b"%d" % next(numbers)))
+
+
+def test_a_difference_at_the_end_of_a_long_value_is_shown():
+    numbers = itertools.count()
+    with pytest.raises(SimulationFailed, match=r"first: .*xx0.*\n.*second: .*xx1"):
+        simulate(lambda sim: sim.journal.put(b"a", b"x" * 1000 + b"%d" % next(numbers)))
 
 
 async def sleeps(_journal):
@@ -263,7 +306,7 @@ async def never_ends(_journal):
         (reads_a_socket, None, "real I/O cannot be simulated"),
         (blocks, (guard, "BLOCKED_SAMPLES_MAX", 5), "blocked on real I/O"),
         (spins, (guard, "CPU_S_MAX", 0.3), "does a loop never sleep"),
-        (never_ends, (seeds, "VIRTUAL_S_MAX", 5), "not after 5 virtual s"),
+        (never_ends, (seeds, "VIRTUAL_S_MAX", 5), "still runs after 5 virtual s: stop endless clients"),
     ],
 )
 def test_code_that_would_hang_gets_an_error(client, limit, message, monkeypatch):
@@ -282,6 +325,20 @@ def test_bad_arguments_are_named():
         simulate(never_ends(None))
     with pytest.raises(SimulationFailed, match="expected async functions that take a journal"):
         simulate(with_client(None))
+
+
+def test_a_missing_async_or_await_is_named():
+    def blocking(_):
+        pass
+
+    async def forgets(sim):
+        sim.run(never_ends).close()
+
+    for scenario in blocking, with_client(blocking):
+        with pytest.raises(SimulationFailed, match="expected an async function, got blocking"):
+            simulate(scenario)
+    with pytest.raises(SimulationFailed, match="ran nothing: write `await"):
+        simulate(forgets, seeds=1)
 
 
 async def test_an_async_test_is_told_not_to_be_one():
