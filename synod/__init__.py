@@ -14,4 +14,4 @@ Nothing here decides anything about consensus, the space or placement.
 
 from __future__ import annotations
 
-__version__ = "1.0.0"
+__version__ = "1.1.0"
