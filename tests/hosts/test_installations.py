@@ -18,9 +18,18 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 IMPORT_EVERYTHING = """
 import importlib, importlib.metadata
 for file in importlib.metadata.files("synod"):
-    # The FUSE server runs on the system's Python.
+    # The FUSE server runs on the system's Python, and only pytest imports the plugin.
+    if str(file) == "synod/testing/plugin.py":
+        continue
     if file.suffix == ".py" and not {"__main__.py", "docs", "fuse"} & set(file.parts):
         importlib.import_module(".".join(file.with_suffix("").parts).removesuffix(".__init__"))
+"""
+OWN_TEST = """
+def test_a_write_survives(synod_cluster):
+    with synod_cluster.connect() as journal:
+        journal.put(b"a", b"1")
+        synod_cluster.kill("leader")
+        assert journal.get(b"a").value == b"1"
 """
 
 
@@ -70,8 +79,13 @@ def test_an_installation_follows_the_readme(version, kind, sources, docker, tmp_
     manual = Path(output(*synod, "--help").split()[-1])
     assert manual.is_relative_to(venv)
     output(*inside, "ls", *(manual / page.relative_to(ROOT / "docs") for page in ROOT.glob("docs/**/*.md")))
-    output(*inside, f"{venv}/bin/python", "-W", "error", "-c", IMPORT_EVERYTHING)
+    output(*inside, f"{venv}/bin/python", "-P", "-W", "error", "-c", IMPORT_EVERYTHING)
 
     follow(docker, tmp_path / "home", venv, lambda command: [*inside, "sh", "-c", command])
     chaos = [*recipe("chaos", venv), "--minutes=0.2", "--seed=1", f"--dir={tmp_path}/chaos"]
     assert "PASSED" in output(*inside, *chaos)
+
+    if kind == "wheel":
+        output(*inside, f"{venv}/bin/pip", "install", f"{sources[kind]}[testing]")
+        (tests := tmp_path / "home/test_own.py").write_text(OWN_TEST)
+        assert "1 passed" in output(*inside, f"{venv}/bin/pytest", "-Werror", tests)
