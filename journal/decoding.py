@@ -27,9 +27,10 @@ class Change(NamedTuple):
     lease: int
 
 
-class _Recreation(Change):
-    """A put of a key that the same offer deleted before, so its versions start again. It equals the plain
-    ``Change``, and is sent as one. Only etcd's watches tell the two apart, by their type."""
+class _Reversal(Change):
+    """A change to a key that the same offer both put and deleted. After such a put the key's versions start
+    again, and before such a deletion the key may not have existed. It equals the plain ``Change``, and is
+    sent as one. Only etcd's watches tell the two apart, by their type."""
 
     __slots__ = ()
 
@@ -84,11 +85,13 @@ def _changes(
 ) -> tuple[Change, ...]:
     changes: dict[bytes, Change] = {}
     deleted: list[bytes] = []
+    written: set[bytes] = set()
     new = tuple.__new__
     for index, mutation in enumerate(mutations):
         kind = mutation[0]
         if kind == PUT:
             changes[mutation[1]] = new(Change, mutation[1:])
+            written.add(mutation[1])
         elif kind == DELETE:
             if (batch, offer, index) not in results:
                 changes[mutation[1]] = new(Change, (mutation[1], None, 0))
@@ -100,9 +103,10 @@ def _changes(
         elif kind != LEASE_GRANT:
             value, lease = results[batch, offer, index]
             changes[mutation[1]] = Change(mutation[1], value, lease)
+            written.add(mutation[1])
     for key in deleted:
-        if changes[key].value is not None:
-            changes[key] = _Recreation(*changes[key])
+        if key in written:
+            changes[key] = _Reversal(*changes[key])
     return tuple(changes.values())
 
 

@@ -29,12 +29,12 @@ cpdef bytes put_event(
 @cython.locals(kv=bytes, event=bytes)
 cpdef bytes delete_event(bytes key, number revision, bytes prev_kv)
 
-@cython.locals(count=Py_ssize_t, size=Py_ssize_t, changes=tuple, key=bytes, value=bytes)
+@cython.locals(count=Py_ssize_t, puts=Py_ssize_t, size=Py_ssize_t, changes=tuple, key=bytes, value=bytes)
 cpdef tuple measure(object commits, bytes start, bytes end)
 
 @cython.locals(
     start=bytes, end=bytes, puts=bint, deletes=bint, prev_kv=bint, changes=tuple, events=list, key=bytes,
-    value=bytes, create=number, version=number,
+    value=bytes, create=number, version=number, is_plain=bint,
 )
 cdef list _events_of(object commit, object wanted, dict heads)
 

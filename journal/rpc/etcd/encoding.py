@@ -67,17 +67,20 @@ def delete_event(key: bytes, revision: int, prev_kv: bytes) -> bytes:
     return field(0x5A, len(event)) + event
 
 
-def measure(commits: Sequence[Commit], start: bytes, end: bytes) -> tuple[int, int]:
-    """Return the number of changes to keys from ``start`` up to ``end``, and the size of their values."""
-    count = size = 0
+def measure(commits: Sequence[Commit], start: bytes, end: bytes) -> tuple[int, int, int]:
+    """Return the number of changes to keys from ``start`` up to ``end``, how many of them are puts, and the
+    size of their values."""
+    count = puts = size = 0
     for commit in commits:
         changes = commit[6]
         for change in changes:
             key, value = change[0], change[1]
             if start <= key < end:
                 count += 1
-                size += 0 if value is None else len(value)
-    return count, size
+                if value is not None:
+                    puts += 1
+                    size += len(value)
+    return count, puts, size
 
 
 def events_from(
@@ -101,7 +104,7 @@ def events_from(
 def _events_of(commit: Commit, wanted: Any, heads: dict[tuple[bytes, int], bytes]) -> list[bytes] | None:
     """Return the events of ``commit`` for the ``WatchSpec`` ``wanted``; None if one needs a lookup.
 
-    ``heads`` has all versions that the commit superseded (``Versions.superseded_between``).
+    ``heads`` has all versions that the commit's puts superseded (``Versions.superseded_between``).
     """
     (start, end), _first, puts, deletes, prev_kv, _fragment = wanted
     revision, changes = commit[0], commit[6]
@@ -110,14 +113,16 @@ def _events_of(commit: Commit, wanted: Any, heads: dict[tuple[bytes, int], bytes
         key, value = change[0], change[1]
         if not (start <= key < end and (deletes if value is None else puts)):
             continue
+        is_plain = type(change) is Change  # not a ``_Reversal``
+        if value is None:
+            if prev_kv or not is_plain:
+                return None
+            events.append(delete_event(key, revision, b""))
+            continue
         create, version = origin_of(heads.get((key, revision), _NO_HEAD))
         if version and prev_kv:
             return None
-        if value is None:
-            if not version:  # a single offer put the key and deleted it, or the record is lost
-                return None
-            events.append(delete_event(key, revision, b""))
-        elif version and type(change) is Change:  # not a ``_Recreation``
+        if version and is_plain:
             events.append(put_event(key, create, revision, version + 1, change[2], value, b""))
         else:
             events.append(put_event(key, revision, revision, 1, change[2], value, b""))

@@ -8,12 +8,14 @@ ways to find them:
   cost so little that none is cached. This gives no previous values.
 * *By key.* Looking up an old version takes several reads. So each event is built and encoded once for all
   watches, and a watch that catches up derives a key's event from the one before.
+
+A deletion without its previous value needs neither: its event has only the key and the revision.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Generator, Iterator
-from itertools import repeat
 from typing import Final, NamedTuple
 
 from journal.commits import Change, Commit, Interest
@@ -36,8 +38,8 @@ ENCODED_BYTES_MAX: Final = 16 * 1024 * 1024
 """Size limit of the cache of encoded events."""
 LATEST_BYTES_MAX: Final = 32 * 1024 * 1024
 """Size limit of the keys' latest records, for all watches that catch up."""
-ENTRY_BYTES: Final = 250
-"""Python's memory overhead for an entry of either."""
+ENTRY_BYTES, EVENT_BYTES = 250, 64
+"""Python's memory overhead for an entry of either, and for an event of a response."""
 PAUSE_WORK: Final = 32
 """The work after which building may pause. An event costs 1, and 1 more for each ``WORK_BYTES`` that it
 handles. Looking up an old version costs all of it."""
@@ -88,12 +90,26 @@ class Response(NamedTuple):
     first: Revision
     last: Revision
     events: list[bytes]
-    """Each is a ``WatchResponse`` with some of the events. Protobuf merges concatenated messages."""
+    """Each is a ``WatchResponse`` with one event. Protobuf merges concatenated messages."""
     size: int
     fragment: bool
     """True if the next response has more events of revision ``last``."""
     seen: int = 0
     """If this is the only response for its chunk, the cursor after the chunk; else 0."""
+
+    @property
+    def memory_bytes(self) -> int:
+        return self.size + EVENT_BYTES * len(self.events)
+
+    def since(self, first: Revision) -> Response | None:
+        """Return the response for a watch that has read up to before ``first``; None if no event is left."""
+        events = self.events[bisect_left(self.events, first, key=_revision_of) :]
+        size = sum(map(len, events))
+        return self._replace(first=max(first, self.first), events=events, size=size) if events else None
+
+
+def _revision_of(event: bytes) -> Revision:
+    return Revision(pb.WatchResponse.FromString(event).events[0].kv.mod_revision)
 
 
 @dataclass(slots=True)
@@ -124,7 +140,7 @@ class _Latest:
         return record
 
 
-_Piece = tuple[Revision, Revision, bytes]
+_Piece = tuple[Revision, Revision, list[bytes]]
 """Encoded events, of the revisions from the first to the second."""
 
 
@@ -138,9 +154,9 @@ def _in_bulk(wanted: WatchSpec, commits: list[Commit], heads: Heads) -> Generato
             return start
         first, last, start = commits[start].revision, commits[end - 1].revision, end
         if wanted.fragment:  # all are of the last revision
-            yield from zip(repeat(last), repeat(last), events)
+            yield from [(last, last, [event]) for event in events]
         elif events:
-            yield first, last, b"".join(events)
+            yield first, last, events
         count += len(events)
         if count >= BULK_PAUSE_EVENTS:
             count = 0
@@ -173,13 +189,13 @@ class Events:
             if piece is None:
                 yield None
                 continue
-            earliest, revision, event = piece
+            earliest, revision, more = piece
             if size >= MESSAGE_BYTES and (wanted.fragment or revision != last):
                 yield Response(first, last, events, size, fragment=revision == last)
                 events, size, is_whole = [], 0, False
             first, last = first if events else earliest, revision
-            events.append(event)
-            size += len(event)
+            events += more
+            size += sum(map(len, more))
             if size > RESPONSE_BYTES_MAX:
                 why = f"the events of revision {revision} are over {RESPONSE_BYTES_MAX} bytes"
                 raise over_limit(f"{why}: watch with fragment")
@@ -224,18 +240,22 @@ class Events:
                     latest.pop(key)
                 seen = revision
                 if event:
-                    yield revision, revision, event
+                    yield revision, revision, [event]
         cursor.revision = seen
         if latest and latest.records and latest.size <= LATEST_BYTES_MAX:
             self._latest.put((wanted.span, prev_kv, seen), latest, latest.size)
 
     def _superseded(self, wanted: WatchSpec, commits: list[Commit]) -> Heads | None:
-        """Return the versions that ``commits`` superseded; None if their events must be built by key."""
-        count, size = encoding.measure(commits, *wanted.span)
-        if count + size // WORK_BYTES < BULK_WORK_MIN or count > BULK_EVENTS_MAX:
+        """Return the versions that the puts of ``commits`` superseded; None to build the events by key."""
+        count, puts, size = encoding.measure(commits, *wanted.span)
+        if not 0 < count <= BULK_EVENTS_MAX:
             return None
         first, last = commits[0].revision, commits[-1].revision
         if first < wanted.first or first <= self._space.compacted:
+            return None
+        if not puts:
+            return {}
+        if puts + size // WORK_BYTES < BULK_WORK_MIN:
             return None
         samples = commits[0], commits[len(commits) // 2], commits[-1]
         if all(self._is_cached(commit, wanted.prev_kv) for commit in samples):
@@ -253,11 +273,14 @@ class Events:
         """Encode and cache the event for ``change``; empty if there is none. Updates ``latest``."""
         key, value, lease = change
         current = self._space.versions.current(key)
+        is_old = current[MODIFIED] != revision
+        # A single offer through the journal's own API may have created the key and deleted it.
+        is_in_doubt = value is None and type(change) is not Change
         is_known = True
         before: _Version | None = None
         if key in latest.records:
             before = latest.pop(key)
-        elif value is None or (prev_kv and (current[ORDINAL] > 1 or current[MODIFIED] != revision)):
+        elif is_in_doubt or (prev_kv and (value is None or current[ORDINAL] > 1 or is_old)):
             self._work += PAUSE_WORK
             before = self._space.get(key, revision - 1)
         else:
@@ -265,10 +288,9 @@ class Events:
         previous = encoding.key_value(key, *before) if prev_kv and before else b""
         after: _Version | None = None
         if value is None:
-            # Without ``before``, a single offer through the journal's own API put the key and deleted it.
-            encoded = encoding.delete_event(key, revision, previous) if before else b""
+            encoded = encoding.delete_event(key, revision, previous) if before or not is_known else b""
         else:
-            if current[MODIFIED] == revision:
+            if not is_old:
                 create, version = current[CREATED], current[VERSION]
             elif (is_known and not before) or current[CREATED] == revision:
                 create, version = revision, 1

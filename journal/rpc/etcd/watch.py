@@ -268,18 +268,29 @@ class _Stream:
         # What a watch with a start in the future sends depends on that start.
         has_started = watch.first is not None and watcher.spec.first <= watch.first
         content = watcher.spec._replace(first=0) if has_started else watcher.spec
-        if (run := runs.reuse(watch, content)) is not None:
-            watcher.cursor.revision = run.encoded.seen
-            return self._continue(iter([run.encoded]), share)
+        if (response := self._reuse(watch, content)) is not None:
+            watcher.cursor.revision = response.seen
+            return self._continue(iter([response]), share)
         chunk = runs.take(watch, content, RUN_BYTES, searches=share is self._edge.shares.catch_up)
         return self._continue(self._responses(watcher, content, chunk), share)
+
+    def _reuse(self, watch: Watch, content: WatchSpec) -> Response | None:
+        """Return the next response of ``watch`` if another watch has built it, and move the watch past it."""
+        runs, first = self._watches.runs, watch.first
+        assert first is not None
+        if (run := runs.reuse(watch, content)) is not None:
+            return run.encoded
+        if (run := runs.around(first, content)) is None or (rest := run.encoded.since(first)) is None:
+            return None
+        self._hub.advance(watch, run.last)
+        return rest
 
     def _responses(
         self, watcher: _Watcher, content: WatchSpec, chunk: TailChunk
     ) -> Iterator[Response | None]:
         for response in self._watches.events.responses(watcher.spec, watcher.cursor, chunk):
             if response is not None and response.seen:
-                self._watches.runs.put(chunk.first, content, Run(chunk.last, response, response.size))
+                self._watches.runs.put(chunk.first, content, Run(chunk.last, response, response.memory_bytes))
             yield response
 
     def _continue(self, rest: Iterator[Response | None], share: Share) -> _Events:

@@ -1,7 +1,8 @@
 """A cache of encoded runs of commits, for tails or watches that send the same data at about the same time.
 
 Readers that keep up all need the run that ends at the current revision. Readers that catch up from different
-revisions would each end their runs elsewhere and share none, so they end them where cached runs do.
+revisions would each end their runs elsewhere and share none, so they end them where cached runs do. Where
+an encoding can be cut, one that starts within a cached run takes the rest of it.
 """
 
 from __future__ import annotations
@@ -57,6 +58,14 @@ class Runs(Generic[T]):
             return None
         self._hub.advance(watch, run.last)
         return run
+
+    def around(self, first: Revision, content: Hashable) -> Run[T] | None:
+        """Return a large cached run that starts before revision ``first`` and includes it, if any."""
+        if first > self._space.compacted and not self._hub.is_within(first, REUSE_BYTES_MIN):
+            for name, last in self._large.items():
+                if name[0] < first <= last and name[1] == content:
+                    return self._runs.get(name)
+        return None
 
     def take(self, watch: Watch, content: Hashable, bytes_max: int, *, searches: bool) -> TailChunk:
         """Return the commits of a new run for ``watch``, as ``TailHub.take`` does."""

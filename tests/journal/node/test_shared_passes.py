@@ -14,7 +14,7 @@ from journal.commits import commits, interest
 from journal.errors import RecordDamaged, RevisionCompacted
 from journal.node.fold import log_index, tails
 from journal.node.fold.tails import TailHub
-from journal.offers import Delete, DeleteRange, Offer, Put
+from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Offer, Put
 from journal.paxos.messages import AcceptedValue
 from journal.rpc.etcd import encoding, events, keys
 from journal.rpc.etcd.events import Cursor, Events, WatchSpec
@@ -29,13 +29,14 @@ from tests.support.journal.interpreted import interpret
 
 KEYS = [b"etcd/" + key for key in (b"a", b"a\0", b"a/1", b"a/2", b"b", b"b/1", b"c", b"rare")] + [b"other"]
 WEIGHTS = [4, 2, 4, 4, 2, 2, 1, 0.2, 8]
+LEASE = 2**64 - 1
 ENCODINGS = [encoding, interpret(encoding)]
 
 
 def interpret_passes(monkeypatch) -> None:
     """Make tails run the interpreted form of ``passes`` and ``decoding``."""
     decoder, reader = interpret(decoding), interpret(passes)
-    for name in ("Change", "Commit", "_Recreation"):
+    for name in ("Change", "Commit", "_Reversal"):
         setattr(decoder, name, getattr(decoding, name))
     reader.commits = decoder.commits
     for module in (tails, log_index, older):
@@ -87,9 +88,15 @@ def random_offer(rng: random.Random) -> Offer:
     def mutation():
         key, kind = rng.choices(KEYS, WEIGHTS)[0], rng.random()
         if kind < 0.05:
-            return DeleteRange(key, key + b"\xff")
+            return DeleteRange(key[: rng.choice([5, 9])], key + b"\xff")
         return Delete(key) if kind < 0.3 else Put(key, rng.randbytes(rng.choice([0, 3, 200])))
 
+    if rng.random() < 0.15:  # changes that only the outcome has in full
+        key = rng.choice(KEYS)
+        grant = LeaseGrant(LEASE, 1000), Put(key, b"", LEASE)
+        count = Delete(key), Adjust(key, {"count": 1})
+        revoke = (LeaseRevoke(LEASE),)
+        return Offer(rng.choice([grant, grant + revoke, revoke, revoke, count, (*count[1:], Delete(key))]))
     expect = ((b"absent", 1),) if rng.random() < 0.1 else ()
     return Offer(tuple(mutation() for _ in range(rng.choice([1, 1, 2, 5]))), expect=expect)
 
@@ -378,7 +385,9 @@ def test_lone_watch_that_receives_everything_looks_up_no_key_and_fills_no_cache(
     for slot in range(100):
         offers = [random_offer(rng).mutations for _ in range(rng.choice([1, 6]))]
         # Deletions come first: a key that one offer puts and then deletes needs a lookup.
-        journal.offer(*[Offer(tuple(sorted(each, key=lambda op: isinstance(op, Put)))) for each in offers])
+        journal.offer(
+            *[Offer(tuple(sorted(each, key=lambda op: isinstance(op, Put | Adjust)))) for each in offers]
+        )
         if slot == 50:
             journal.restart()
     journal.restart()
@@ -389,8 +398,29 @@ def test_lone_watch_that_receives_everything_looks_up_no_key_and_fills_no_cache(
 
 
 def test_events_that_are_built_in_bulk_are_handed_on_in_few_pieces() -> None:
-    (response,) = receive(restarted(100, lambda slot: [b"etcd/%d" % slot]), 3)
-    assert (response.first, response.last, len(response.events)) == (4, 100, 1)
+    journal = restarted(100, lambda slot: [b"etcd/%d" % slot])
+    spec = WatchSpec(keys.ALL, 4, puts=True, deletes=True, prev_kv=False, fragment=False)
+    ((first, last, encoded),) = journal.events._events(spec, Cursor(), journal.hub.read(3, 10**6))
+    assert (first, last, len(encoded)) == (4, 100, 97)
+
+
+@pytest.mark.parametrize("encoder", ENCODINGS, ids=["as built", "interpreted"])
+@pytest.mark.parametrize(("puts", "lookups"), [((), 0), ((Put(b"etcd/new", b""),), 41)])
+def test_deletions_are_reported_without_reading_what_they_deleted(
+    monkeypatch, encoder, puts, lookups
+) -> None:
+    monkeypatch.setattr(events, "encoding", encoder)
+    journal = restarted(1, lambda _slot: [b"etcd/%d" % key for key in range(40)])
+    journal.offer(Offer((Delete(b"etcd/0"),)), Offer((DeleteRange(b"etcd/", b"etcd0"), *puts)))
+    journal.restart()
+    monkeypatch.setattr(journal.space, "get", None)
+    monkeypatch.setattr(journal.space.versions, "superseded_between", None)
+    monkeypatch.setattr(
+        journal.space.versions, "current", current := Mock(wraps=journal.space.versions.current)
+    )
+    spec = WatchSpec(keys.ALL, 41, puts=True, deletes=True, prev_kv=False, fragment=False)
+    (response,) = filter(None, journal.events.responses(spec, Cursor(), journal.hub.read(40, 10**6)))
+    assert (len(response.events), current.call_count) == (40 + len(puts), lookups)
 
 
 def test_watch_with_prev_kv_looks_up_no_key_while_all_keys_are_new() -> None:
@@ -443,8 +473,10 @@ def test_watch_does_not_skip_a_deletion_whose_history_record_is_lost() -> None:
     journal.offer(Offer((DeleteRange(b"etcd/", b"etcd0"),)))
     journal.restart()
     journal.world.storage.write_now([(number_key(HISTORY, 41) + b"etcd/7", None)], sync=True)
+    spec, chunk = WatchSpec(keys.ALL, 41, True, True, prev_kv=False, fragment=False), journal.hub.read(40, 1)
+    assert [len(each.events) for each in journal.events.responses(spec, Cursor(), chunk) if each] == [40]
     with pytest.raises(RecordDamaged):
-        receive(journal, 40)
+        list(journal.events.responses(spec._replace(prev_kv=True), Cursor(), chunk))
 
 
 def test_watch_does_not_take_keys_for_new_whose_history_was_compacted_since_their_commits_were_read() -> None:

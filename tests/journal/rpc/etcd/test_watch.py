@@ -375,6 +375,26 @@ def test_identical_watches_share_a_response_but_one_that_starts_later_does_not(n
 
 
 @on_a_node
+def test_watch_that_starts_within_a_response_to_another_gets_the_rest_of_it(node, monkeypatch):
+    def read(start, **options):
+        with node.etcd.watch(key=b"k", range_end=b"l", start_revision=start, **options) as stream:
+            assert next(stream).created
+            return [(event.kv.mod_revision, event.prev_kv.version) for event in next(stream).events]
+
+    monkeypatch.setattr(node.here.node.tails, "is_within", lambda *_arguments: False)
+    monkeypatch.setattr(node.here.node.tails, "take", take := Mock(wraps=node.here.node.tails.take))
+    names = [b"etcd/k%d" % number for number in range(500)]  # whose events are small, but many
+    first = node.offer(*[Put(name, b"") for name in names]) + 1
+    offers = [Offer((Delete(one), Delete(other))) for one, other in zip(names[::2], names[1::2], strict=True)]
+    trio.from_thread.run(node.here.connection.submit, batch(*offers))
+    for skipped in (0, 1, 100, 249):
+        assert read(first + skipped) == [(first + index // 2, 0) for index in range(2 * skipped, 500)]
+    assert take.call_count == 1
+    assert read(first + 249, prev_kv=True) == [(first + 249, 1)] * 2
+    assert read(first - 1) == [(first - 1, 0)] * 500
+
+
+@on_a_node
 def test_watch_yields_to_the_event_loop_between_events_that_are_slow_to_read(node, monkeypatch):
     def counted(share, work):
         get.reset_mock()
