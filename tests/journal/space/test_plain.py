@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from journal.errors import RecordDamaged
 from journal.offers import Offer, Put, offer_to_raw
-from journal.program.compiled import COMPILED, NOTE, SOURCES, check_compiled
+from journal.program.compiled import COMPILED, INCLUDED, NOTE, SOURCES, check_compiled
 from journal.space import plain
 from journal.space.older import Page
 from journal.space.record import ABSENT, HEAD, Stored, decode, succeed
@@ -54,6 +54,14 @@ def test_stale_compiled_module_is_detected(interpreted: ModuleType, tmp_path: Pa
             check_compiled(copies)
         stem.with_suffix(NOTE).unlink()
         check_compiled(copies)  # as in an installed package
+
+
+@pytest.mark.system
+def test_changed_include_file_is_detected(interpreted: ModuleType, tmp_path: Path) -> None:
+    assert list(Path(plain.__file__).parents[1].rglob("*.pxi")) == [INCLUDED]
+    (changed := tmp_path / INCLUDED.name).write_bytes(INCLUDED.read_bytes() + b"\n")
+    with pytest.raises(ValueError, match="make setup"):
+        check_compiled(included=changed)
 
 
 @pytest.mark.slow
