@@ -103,7 +103,6 @@ def _changes(
         elif kind != LEASE_GRANT:
             value, lease = results[batch, offer, index]
             changes[mutation[1]] = Change(mutation[1], value, lease)
-            written.add(mutation[1])
     for key in deleted:
         if key in written:
             changes[key] = _Reversal(*changes[key])

@@ -93,10 +93,9 @@ def random_offer(rng: random.Random) -> Offer:
 
     if rng.random() < 0.15:  # changes that only the outcome has in full
         key = rng.choice(KEYS)
-        grant = LeaseGrant(LEASE, 1000), Put(key, b"", LEASE)
-        count = Delete(key), Adjust(key, {"count": 1})
-        revoke = (LeaseRevoke(LEASE),)
-        return Offer(rng.choice([grant, grant + revoke, revoke, revoke, count, (*count[1:], Delete(key))]))
+        grant = LeaseGrant(LEASE, 1000), Put(key, b"\x80", LEASE)
+        count, revoke = (Adjust(key, {"count": 1}),), (LeaseRevoke(LEASE),)
+        return Offer(rng.choice([grant, grant + count, grant + revoke, revoke, count, count + revoke]))
     expect = ((b"absent", 1),) if rng.random() < 0.1 else ()
     return Offer(tuple(mutation() for _ in range(rng.choice([1, 1, 2, 5]))), expect=expect)
 

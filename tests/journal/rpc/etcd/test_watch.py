@@ -391,7 +391,12 @@ def test_watch_that_starts_within_a_response_to_another_gets_the_rest_of_it(node
         assert read(first + skipped) == [(first + index // 2, 0) for index in range(2 * skipped, 500)]
     assert take.call_count == 1
     assert read(first + 249, prev_kv=True) == [(first + 249, 1)] * 2
-    assert read(first - 1) == [(first - 1, 0)] * 500
+    trio.from_thread.run(node.here.call, methods.COMPACT, admin_pb2.CompactRequest(revision=first + 9))
+    assert read(first + 9) == [], "compacted"
+    with node.etcd.watch(key=b"k", range_end=b"l", start_revision=first + 248) as stream:
+        assert [len(next(stream).events) for _ in range(2)] == [0, 4]
+        node.etcd.put(b"k")
+        assert keys_of(next(stream)) == [b"k"]
 
 
 @on_a_node
