@@ -1,7 +1,8 @@
 """Copying keys and leases from one server of etcd's API to another, and verifying the copy.
 
 The source is read at one revision, beside the destination, and only the differences are written. So a copy
-can be repeated or interrupted, and holds just the leased keys in memory.
+can be repeated or interrupted, and holds just the leased keys in memory. Its writes are announced first
+(``Unfinished``), so that the next copy can tell them from those of a client.
 
 Leased keys come last, in the order of their creation, because that order decides who holds a lock. Their
 leases are renewed until the copy is verified.
@@ -11,13 +12,14 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
 from itertools import groupby
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import msgpack
 
@@ -26,8 +28,13 @@ from journal.offers import prefix_range
 from journal.rpc.client.etcd import EtcdClient, EtcdFailed
 from journal.rpc.pb import etcd_pb2 as pb
 
+T = TypeVar("T")
+
 BATCH_OPERATIONS, BATCH_BYTES = 128, 512 * 1024
 """The size of a Txn, within etcd's default limits."""
+ANNOUNCED_OPERATIONS, ANNOUNCED_BYTES = 4_096, 8 * 1024 * 1024
+"""How much may be written after one announcement, plus one Txn."""
+CALLS_AT_ONCE: Final = 16
 RENEWALS_PER_TTL: Final = 3
 RENEWAL_CHECK_S: Final = 0.2
 CLOCK_SLACK_S: Final = 2
@@ -47,6 +54,14 @@ class State(NamedTuple):
 
     revision: int
     unleased_keys: int
+
+
+class Unfinished(NamedTuple):
+    """A copy's announcement: after the destination's ``revision``, it writes only ``operations``."""
+
+    revision: int = 0
+    operations: Sequence[bytes] = ()
+    """The ``_digest`` of each."""
 
 
 class SharedLeases(NamedTuple):
@@ -83,7 +98,7 @@ class _Contents:
         """Add ``records``, and yield those without a lease."""
         for record in records:
             if record.lease:
-                self.leased.append(pb.KeyValue.FromString(record.SerializeToString()))  # frees its page
+                self.leased.append(_detached(record))
             else:
                 self.unleased_keys += 1
                 self.digest = sha256(msgpack.packb([self.digest, record.key, record.value])).digest()
@@ -113,6 +128,30 @@ def is_unchanged(server: EtcdClient, prefix: bytes, earlier: State) -> bool:
     return unleased_keys == earlier.unleased_keys
 
 
+def has_only(server: EtcdClient, prefix: bytes, unfinished: Unfinished) -> bool:
+    """Like ``is_unchanged``, after an interrupted copy: any of its last operations may have taken effect."""
+    own, span = set(unfinished.operations), bounds(prefix)
+
+    def records(revision: int, *, keys_only: bool) -> Iterator[pb.KeyValue]:
+        return server.records(*span, revision, keys_only=keys_only)
+
+    now = header_of(server, prefix).revision
+    for record in records(now, keys_only=False):
+        if record.mod_revision > unfinished.revision and _digest(_put(record)) not in own:
+            return False
+    unleased = (record for record in records(unfinished.revision, keys_only=True) if not record.lease)
+    try:
+        return all(
+            _digest(operation) in own
+            for operation in differences(records(now, keys_only=True), unleased)
+            if operation.HasField("request_delete_range")
+        )
+    except EtcdFailed as error:
+        if "compacted" not in error.reason:
+            raise
+        return False  # a deletion cannot be ruled out
+
+
 def lease_conflict(
     source: EtcdClient, destination: EtcdClient, prefix: bytes, copied_revision: int, shared: SharedLeases
 ) -> str:
@@ -131,15 +170,17 @@ def lease_conflict(
     missing = {
         lease: key for key, lease, mod in leased(source) if mod <= copied_revision and key not in present
     }
-    for lease in shared.ids:
-        began_s = time.time()
-        left_s, ttl_s = (status := destination.time_to_live(lease)).TTL, status.grantedTTL
+    statuses = _for_each(
+        lambda lease: (time.time(), destination.time_to_live(lease), time.time()), shared.ids
+    )
+    for lease, (began_s, status, ended_s) in list(statuses):
+        left_s, ttl_s = status.TTL, status.grantedTTL
         if left_s > 0 and lease in missing:
             return f"deleted the key {missing[lease][:200]!r}"
         if shared.destination != destination.name:
             continue  # the time of its last renewal there is unknown
         if not ttl_s:
-            if time.time() + CLOCK_SLACK_S < shared.renewed_after_s + source.granted_s(lease):
+            if ended_s + CLOCK_SLACK_S < shared.renewed_after_s + source.granted_s(lease):
                 return f"revoked the lease {lease:x}"
         else:
             renewed_s = began_s - (ttl_s - left_s)
@@ -157,15 +198,40 @@ def differences(wanted: Iterator[pb.KeyValue], present: Iterator[pb.KeyValue]) -
     old = next(present, None)
     for new in wanted:
         while old is not None and old.key < new.key:
-            yield pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=old.key))
+            yield _delete(old.key)
             old = next(present, None)
         if old is None or (old.key, old.value, old.lease) != (new.key, new.value, 0):
             yield _put(new)
         if old is not None and old.key == new.key:
             old = next(present, None)
     while old is not None:
-        yield pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=old.key))
+        yield _delete(old.key)
         old = next(present, None)
+
+
+def leased_differences(
+    wanted: Sequence[pb.KeyValue], present: Mapping[bytes, pb.KeyValue]
+) -> Iterator[list[pb.RequestOp]]:
+    """Yield the Txns that turn the leased keys ``present`` into ``wanted``, in the same order of creation."""
+    moved = _out_of_line(wanted, present)
+    kept = {record.key for record in wanted}.difference(record.key for record in moved)
+    yield from _batches(_delete(key) for key in present if key not in kept)
+    yield from _batches(
+        _put(new) for new in wanted if new.key in kept and present[new.key].value != new.value
+    )
+    for _revision, created_together in groupby(moved, attrgetter("create_revision")):
+        yield from _batches(map(_put, created_together))
+
+
+def _out_of_line(wanted: Sequence[pb.KeyValue], present: Mapping[bytes, pb.KeyValue]) -> list[pb.KeyValue]:
+    """Return the keys to create, oldest first: one that is missing or in the wrong place, and all younger."""
+    by_age, last = sorted(wanted, key=attrgetter("create_revision")), (0, b"")
+    for index, new in enumerate(by_age):
+        old = present.get(new.key)
+        if old is None or old.lease != new.lease or (old.create_revision, old.key) < last:
+            return by_age[index:]
+        last = old.create_revision, old.key
+    return []
 
 
 def copy(
@@ -173,39 +239,45 @@ def copy(
     destination: EtcdClient,
     prefix: bytes,
     earlier: SharedLeases,
+    announce: Callable[[Unfinished], None],
     tell: Callable[[str], None],
 ) -> Copied:
     """Make the keys under ``prefix`` at ``destination`` equal to those at ``source``, and verify that.
-    ``earlier`` is the last copy's. ``tell`` gets the progress. Raises ``CopyFailed`` or ``EtcdFailed``."""
+    ``earlier`` is the last copy's. ``announce`` must store its argument, and ``tell`` gets the progress.
+    Raises ``CopyFailed`` or ``EtcdFailed``."""
     start, end = bounds(prefix)
     revision, wanted = header_of(source, prefix).revision, _Contents()
-    was_leased: set[bytes] = set()
-
-    def present() -> Iterator[pb.KeyValue]:
-        for record in destination.records(start, end, header_of(destination, prefix).revision):
-            if record.lease:
-                was_leased.add(record.key)
-            yield record
-
     written = deleted = 0
-    for batch in _batches(differences(wanted.adding(source.records(start, end, revision)), present())):
-        _write(destination, batch)
-        puts = sum(operation.HasField("request_put") for operation in batch)
-        written, deleted = written + puts, deleted + len(batch) - puts
-        tell(f"{wanted.unleased_keys:,} keys")
 
-    leases = {record.lease for record in wanted.leased}.union(() if prefix else source.leases())
-    ttls = {lease: ttl_s for lease in sorted(leases) if (ttl_s := source.granted_s(lease)) > 0}
-    wanted.leased = [record for record in wanted.leased if record.lease in ttls]  # the others have just ended
-    deleted -= sum(record.key in was_leased for record in wanted.leased)  # those come back
-    for lease in sorted(set(earlier.ids) - ttls.keys()):  # keys with another prefix keep a lease
-        if not source.granted_s(lease) and not destination.time_to_live(lease, keys=True).keys:
-            destination.revoke(lease)
-    with _granted(destination, ttls):
-        by_age = sorted(wanted.leased, key=attrgetter("create_revision"))
-        for _revision, created_together in groupby(by_age, attrgetter("create_revision")):
-            for batch in _batches(map(_put, created_together)):
+    def present(*, is_leased: bool) -> Iterator[pb.KeyValue]:
+        records = destination.records(start, end, header_of(destination, prefix).revision)
+        return (record for record in records if bool(record.lease) == is_leased)
+
+    def write(batches: Iterable[list[pb.RequestOp]]) -> None:
+        nonlocal written, deleted
+        for group in _groups(batches):
+            operations = [operation for batch in group for operation in batch]
+            announce(Unfinished(header_of(destination, prefix).revision, [*map(_digest, operations)]))
+            for batch in group:
                 _write(destination, batch)
+            puts = sum(operation.HasField("request_put") for operation in operations)
+            written, deleted = written + puts, deleted + len(operations) - puts
+            tell(f"{written:,} keys written")
+
+    announce(Unfinished(header_of(destination, prefix).revision))
+    unleased = wanted.adding(source.records(start, end, revision))
+    write(_batches(differences(unleased, present(is_leased=False))))
+
+    leases = sorted({record.lease for record in wanted.leased}.union(() if prefix else source.leases()))
+    ttls = {lease: ttl_s for lease, ttl_s in _for_each(source.granted_s, leases) if ttl_s > 0}
+    wanted.leased = [record for record in wanted.leased if record.lease in ttls]  # the others have just ended
+    with _granted(destination, ttls):  # first, so that no key expires after it was found in place
+        held = {record.key: _detached(record) for record in present(is_leased=True)}
+        write(leased_differences(wanted.leased, held))
+        deleted -= sum(record.key in held for record in _out_of_line(wanted.leased, held))  # they came back
+        for lease in sorted(set(earlier.ids) - ttls.keys()):  # keys with another prefix keep a lease
+            if not source.granted_s(lease) and not destination.time_to_live(lease, keys=True).keys:
+                destination.revoke(lease)
         tell("verifying")
         verified, actual = header_of(destination, prefix).revision, _Contents()
         for _record in actual.adding(destination.records(start, end, verified)):
@@ -217,12 +289,27 @@ def copy(
         is_current = is_unchanged(source, prefix, State(revision, wanted.unleased_keys))
         renewed_after_s = time.time()
     shared = SharedLeases([*ttls], destination.name, renewed_after_s, time.time())
-    keys, state = wanted.unleased_keys + len(by_age), State(verified, wanted.unleased_keys)
-    return Copied(revision, keys, len(ttls), written + len(by_age), deleted, is_current, state, shared)
+    keys, state = wanted.unleased_keys + len(wanted.leased), State(verified, wanted.unleased_keys)
+    return Copied(revision, keys, len(ttls), written, deleted, is_current, state, shared)
 
 
 def _put(record: pb.KeyValue) -> pb.RequestOp:
     return pb.RequestOp(request_put=pb.PutRequest(key=record.key, value=record.value, lease=record.lease))
+
+
+def _delete(key: bytes) -> pb.RequestOp:
+    return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
+
+
+def _detached(record: pb.KeyValue) -> pb.KeyValue:
+    """Return a copy, which does not keep the record's whole page in memory."""
+    return pb.KeyValue.FromString(record.SerializeToString())
+
+
+def _for_each(call: Callable[[int], T], leases: Sequence[int]) -> Iterator[tuple[int, T]]:
+    """Yield each lease with the result of ``call``. etcd has no call for many, so several run at once."""
+    with ThreadPoolExecutor(CALLS_AT_ONCE) as pool:
+        yield from zip(leases, pool.map(call, leases), strict=True)
 
 
 def _batches(operations: Iterable[pb.RequestOp]) -> Iterator[list[pb.RequestOp]]:
@@ -236,6 +323,26 @@ def _batches(operations: Iterable[pb.RequestOp]) -> Iterator[list[pb.RequestOp]]
         size += operation.ByteSize()
     if batch:
         yield batch
+
+
+def _groups(batches: Iterable[list[pb.RequestOp]]) -> Iterator[list[list[pb.RequestOp]]]:
+    """Yield the batches of each announcement."""
+    group: list[list[pb.RequestOp]] = []
+    count = size = 0
+    for batch in batches:
+        group.append(batch)
+        count, size = count + len(batch), size + sum(operation.ByteSize() for operation in batch)
+        if count >= ANNOUNCED_OPERATIONS or size >= ANNOUNCED_BYTES:
+            yield group
+            group, count, size = [], 0, 0
+    if group:
+        yield group
+
+
+def _digest(operation: pb.RequestOp) -> bytes:
+    put = operation.request_put
+    fields = [operation.request_delete_range.key, put.key, put.value, put.lease]
+    return sha256(msgpack.packb(fields)).digest()[:8]
 
 
 def _write(destination: EtcdClient, batch: list[pb.RequestOp]) -> None:
@@ -266,15 +373,19 @@ def _granted(destination: EtcdClient, ttls: dict[int, int]) -> Iterator[None]:
                     destination.renew(leases)
                     due.update({lease: now + ttls[lease] / RENEWALS_PER_TTL for lease in leases})
 
+    def grant(lease: int) -> None:
+        ttl_s, status = ttls[lease], destination.time_to_live(lease)
+        if status.grantedTTL not in (0, ttl_s):
+            raise CopyFailed(f"{destination.name} has another lease with the id {lease:x}")
+        left_s = status.TTL
+        if 2 * left_s <= ttl_s and (left_s := destination.grant(lease, ttl_s)) < ttl_s:
+            raise CopyFailed(f"lease {lease:x} lasts {left_s} s at {destination.name}, not {ttl_s} s")
+        due[lease] = time.monotonic() + left_s / RENEWALS_PER_TTL
+
     renewer = threading.Thread(target=renew, daemon=True)
     renewer.start()
     try:
-        for lease, ttl_s in ttls.items():
-            if destination.granted_s(lease) not in (0, ttl_s):
-                raise CopyFailed(f"{destination.name} has another lease with the id {lease:x}")
-            if (granted_s := destination.grant(lease, ttl_s)) < ttl_s:
-                raise CopyFailed(f"lease {lease:x} lasts {granted_s} s at {destination.name}, not {ttl_s} s")
-            due[lease] = time.monotonic() + ttl_s / RENEWALS_PER_TTL
+        list(_for_each(grant, [*ttls]))
         yield
         if ttls and not all(destination.renew(ttls)):
             raise CopyFailed(f"a lease has ended at {destination.name} during the copy")

@@ -21,7 +21,8 @@ from synod.cli.output import emit, progress, warn
 
 MARKS = b"synod/etcd/copied/"
 """For each cluster of etcd, side and prefix: its ``etcd_copy.State`` at the last copy. The destination's is
-empty during a copy, and after one that was interrupted. With ``leases`` for a side: ``SharedLeases``."""
+empty during a copy, and after one that was interrupted. With ``leases`` for a side: ``SharedLeases``; with
+``unfinished``: ``Unfinished``."""
 PASSWORD_VARIABLE = "ETCDCTL_PASSWORD"
 PREFIX_BYTES_MAX = 1_024
 
@@ -99,20 +100,30 @@ def _copy(
     if len(set(clusters.values())) == 1:
         raise misuse("URLS are addresses of this Synod cluster, not of etcd")
     journal = once(target)
-    source_mark, mark, leases_mark = (
+    marks = source_mark, mark, leases_mark, unfinished_mark = [
         b"%b%016x/%b/%b" % (MARKS, clusters["etcd"], side.encode(), prefix)
-        for side in (source.name, destination.name, "leases")
-    )
+        for side in (source.name, destination.name, "leases", "unfinished")
+    ]
 
     def note(*mutations: Put | Delete) -> None:
         if not isinstance(verdict := journal.offer(Offer(mutations, label="copy-etcd")), int):
             raise verdict if isinstance(verdict, JournalError) else rejected(f"{mark!r}: {verdict}")
 
-    source_record, record, leases_record = journal.get_many([source_mark, mark, leases_mark]).records
+    def announce(unfinished: etcd_copy.Unfinished) -> None:
+        note(Put(mark, b""), Put(unfinished_mark, msgpack.packb(unfinished)))
+
+    source_record, record, leases_record, unfinished_record = journal.get_many(marks).records
     shared = etcd_copy.SharedLeases(*msgpack.unpackb(leases_record.value) if leases_record else ())
     if not replace and source_record is not None and not source_record.value:
         raise rejected(f"the last copy to {source.name} did not finish", "Repeat that, or give --replace.")
-    if not replace and (record is None or record.value):
+    if not replace and record is not None and not record.value:
+        last = etcd_copy.Unfinished(*msgpack.unpackb(unfinished_record.value) if unfinished_record else ())
+        if not etcd_copy.has_only(destination, prefix, last):
+            raise rejected(
+                f"{destination.name} has been written to, or compacted, since the last copy was interrupted",
+                "With --replace, the copy overwrites or deletes every key that differs.",
+            )
+    elif not replace:
         earlier = etcd_copy.State(*map(int, record.value.split())) if record else etcd_copy.State(0, 0)
         if not etcd_copy.is_unchanged(destination, prefix, earlier):
             what = "has been written to since the last copy" if record else "has keys, but no earlier copy"
@@ -128,12 +139,11 @@ def _copy(
                 f"since the last copy, a client of {destination.name} has {what}",
                 "With --replace, the copy undoes that.",
             )
-    note(Put(mark, b""))
     with progress(f"copying from {source.name} to {destination.name}", quiet=target.as_json) as tell:
         try:
-            copied = etcd_copy.copy(source, destination, prefix, shared, tell)
+            copied = etcd_copy.copy(source, destination, prefix, shared, announce, tell)
         except etcd_copy.CopyDiffers:
-            note(Delete(mark))
+            note(Delete(mark), Delete(unfinished_mark))
             raise
         except KeyboardInterrupt:
             warn("The copy is incomplete. Run the command again to finish it.")
@@ -143,6 +153,7 @@ def _copy(
         Put(mark, b"%d %d" % copied.destination),
         Put(source_mark, b"%d %d" % source_state),
         Put(leases_mark, msgpack.packb(copied.shared)),
+        Delete(unfinished_mark),
     )
     return copied
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -20,6 +21,8 @@ Metadata = tuple[tuple[str, str], ...]
 
 PAGE_BYTES: Final = 8 * 1024 * 1024
 PAGE_KEYS_FIRST, PAGE_KEYS_MAX = 16, 4_096
+RENEWALS_MAX: Final = 500
+"""Leases in one stream, which must end within the timeout."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
 _TEMPORARY: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
@@ -115,13 +118,12 @@ class EtcdClient:
         """Renew ``leases``; return their TTLs, or 0 for those that have ended."""
         requests = [pb.LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in leases]
 
-        def call(channel: grpc.Channel, **settings: Any) -> list[int]:
+        def call(part: list[bytes], channel: grpc.Channel, **settings: Any) -> list[int]:
             stream: Any = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
-            return [
-                pb.LeaseKeepAliveResponse.FromString(raw).TTL for raw in stream(iter(requests), **settings)
-            ]
+            return [pb.LeaseKeepAliveResponse.FromString(raw).TTL for raw in stream(iter(part), **settings)]
 
-        return self._anywhere(call)
+        parts = (requests[first : first + RENEWALS_MAX] for first in range(0, len(requests), RENEWALS_MAX))
+        return [ttl_s for part in parts for ttl_s in self._anywhere(partial(call, part))]
 
     def _unary(self, name: str, request: Any, decode: Callable[[bytes], T]) -> T:
         def call(channel: grpc.Channel, **settings: Any) -> T:
@@ -134,8 +136,9 @@ class EtcdClient:
         """Run ``call`` at one member after another, until each has had a try and the timeout has passed."""
         deadline, tries = time.monotonic() + self._timeout_s, 0
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, Random())
+        turn = self._turn  # its own, or threads that fail together could skip a member
         while True:
-            channel = self._channels[self._turn % len(self._channels)]
+            channel = self._channels[turn % len(self._channels)]
             try:
                 if self._login and not self._token:
                     self._token = (("token", _log_in(channel, *self._login, self._timeout_s)),)
@@ -148,7 +151,8 @@ class EtcdClient:
                 tries > len(self._channels) - (not is_expired) and time.monotonic() > deadline
             ):
                 raise failure
-            self._turn, self._token = self._turn + (not is_expired), ()
+            turn += not is_expired
+            self._turn, self._token = turn, ()
             time.sleep(backoff.next_s())
 
 

@@ -8,6 +8,7 @@ import time
 from contextlib import closing
 from types import SimpleNamespace
 
+import grpc
 import pytest
 
 from journal.rpc.client.etcd import EtcdClient, EtcdFailed, etcd_channel
@@ -87,6 +88,13 @@ def test_keys_leases_and_the_order_of_a_lock_are_copied_and_then_only_difference
     done = copy()
     assert done.code == 0 and done.out.endswith("written: 5; deleted: 11)\n")
     assert contents(node) == contents(etcd) and line(node) == [b"lock/3", b"lock/7", b"lock/9"]
+
+    etcd.put(b"lock/3", b"proclaimed", lease=3)
+    etcd.put(b"k001")
+    etcd(pb.DeleteRangeRequest(key=b"lock/7"))
+    etcd.put(b"lock/7", lease=7)
+    assert copy().out.endswith("written: 3; deleted: 0)\n")
+    assert contents(node) == contents(etcd) and line(node) == [b"lock/3", b"lock/9", b"lock/7"]
 
 
 @pytest.mark.parametrize("write", [pb.PutRequest(key=b"a", value=b"new"), pb.DeleteRangeRequest(key=b"a")])
@@ -178,6 +186,14 @@ def test_retries_back_off(monkeypatch):
     assert len(pauses) < 30
 
 
+def test_no_stream_must_renew_all_leases_within_one_timeout(leased, servers, monkeypatch):
+    streams, anywhere = [], EtcdClient._anywhere
+    monkeypatch.setattr("journal.rpc.client.etcd.RENEWALS_MAX", 2)
+    monkeypatch.setattr(EtcdClient, "_anywhere", lambda *given: streams.append(1) or anywhere(*given))
+    with closing(EtcdClient("etcd", [etcd_channel(servers[0], None)], 10)) as etcd:
+        assert etcd.renew([1, 3, 2]) == [600, 0, 600] and len(streams) == 2
+
+
 def test_way_back_deletes_no_key_that_was_never_copied(sides):
     copy, etcd, _node = sides
     etcd.put(b"app/a")
@@ -221,6 +237,31 @@ def test_write_during_the_copy_is_reported(sides, monkeypatch, side):
         assert done.code == 0 and "etcd has changed since" in done.err
     else:
         assert done.code == 1 and "the copy differs" in done.err and copy().code == 2
+
+
+@pytest.mark.parametrize(
+    "meanwhile", [None, pb.PutRequest(key=b"c", value=b"new"), pb.DeleteRangeRequest(key=b"a")]
+)
+def test_interrupted_copy_goes_on_unless_a_client_has_written_since(sides, monkeypatch, meanwhile):
+    copy, etcd, node = sides
+    etcd.put(b"a")
+    etcd.put(b"b")
+    assert copy().code == 0
+    etcd(pb.DeleteRangeRequest(key=b"b"))
+    etcd.put(b"c")
+    write = EtcdClient.write
+
+    def unanswered(self, operations):
+        write(self, operations)
+        raise EtcdFailed(self.name, grpc.StatusCode.UNAVAILABLE, "gone")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(EtcdClient, "write", unanswered)
+        assert copy().code == 3
+    if meanwhile:
+        node(meanwhile)
+    before = contents(node)
+    assert copy().code == (2 if meanwhile else 0) and contents(node) == before
 
 
 def test_refused_key_is_named_and_the_copy_goes_on_without_it(sides):
