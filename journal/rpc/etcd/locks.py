@@ -113,7 +113,8 @@ class Contender:
     async def _acquire(
         self, name: bytes, lease: int, value: bytes, kind: str
     ) -> tuple[pb.ResponseHeader, pb.KeyValue]:
-        """Join the queue of ``name``, and wait to be its first. A call that fails or is cancelled leaves."""
+        """Join the queue of ``name``, and wait to be its first. A call that fails or is cancelled leaves,
+        unless the outcome of its put is unknown: the key may then be that of another call, which holds."""
         lease = lease or (await self._call("Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=DEFAULT_TTL_S))).ID
         key = b"%b/%x" % (name, lease)
         # The key is put even if it exists. Its new revision keeps an earlier call, which the client has given

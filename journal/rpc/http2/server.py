@@ -75,6 +75,7 @@ class Connection(Http2End, asyncio.Protocol):
         self._last_served: int | None = None  # the stream id in the GOAWAY that ``leave`` sent
         self._timer: asyncio.TimerHandle | None = None
         self.caller = NOBODY
+        self.certificate = b""
         self.trusted_until = math.inf
         self.done: asyncio.Future[None] = loop.create_future()
 
@@ -129,6 +130,7 @@ class Connection(Http2End, asyncio.Protocol):
         self.caller = caller_of(transport.get_extra_info("peername"), tls)
         if self.caller.identity is not None:
             self.trusted_until = ssl.cert_time_to_seconds(tls.getpeercert()["notAfter"])
+            self.certificate = ssl.DER_cert_to_PEM_cert(tls.getpeercert(binary_form=True)).encode()
         if not self._dispatcher.opened(self):
             self._transport.abort()
             return

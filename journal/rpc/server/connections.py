@@ -30,6 +30,8 @@ class ServedConnection(Protocol):
     """A client's connection on either transport, as the dispatcher manages it."""
 
     caller: Caller
+    certificate: bytes
+    """The client's, as PEM; empty if it has none."""
     trusted_until: float
     """Expiry of the client's certificate, as Unix time."""
     stream_bytes: int

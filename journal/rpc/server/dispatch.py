@@ -245,6 +245,7 @@ class Dispatcher:
                 self._listener.log_refusal(caller, why)
             elif caller.identity is not None:
                 self._edge.audit.login(caller)
+                self._edge.note_certificate(caller, connection.certificate)
             if why or (caller.is_tls and caller.identity is None):
                 self._unauthenticated.opened(connection, why)
                 self._connections.add(connection)

@@ -173,6 +173,8 @@ class Edge:
         self.direct_port = 0
         """The port of ``--direct-listen``, or 0. Released clients read it from the status."""
         self.audit = Audit(None)
+        self.note_certificate: Callable[[Caller, bytes], None] = lambda _caller, _pem: None
+        """Gets the certificate of each admitted connection."""
         self.guard: Guard | None = None
         """The authorization check; None allows everything."""
 

@@ -68,10 +68,12 @@ class GrpcioConnection:
         dispatcher: Dispatcher,
         sockets: Sockets,
         caller: Caller,
+        certificate: bytes,
         trusted_until: float,
         on_forgotten: Callable[[], None],
     ) -> None:
         self.caller = caller
+        self.certificate = certificate
         self.trusted_until = trusted_until
         self.unread_bytes = self.stream_bytes = 0
         self._dispatcher = dispatcher

@@ -87,7 +87,7 @@ class GrpcioPort(grpc.GenericRpcHandler):
             )
             self._sockets.keep(address)
             forget = partial(self._connections.__delitem__, key)
-            connection = GrpcioConnection(self._dispatcher, self._sockets, caller, trusted_until, forget)
+            connection = GrpcioConnection(self._dispatcher, self._sockets, caller, pem, trusted_until, forget)
             self._connections[key] = connection
         await connection.serve(context, self._dispatcher.route(path, metadata))
 

@@ -15,6 +15,7 @@ from random import SystemRandom
 from journal.errors import (
     ChangeRefused,
     InvalidRequest,
+    JournalError,
     NotLeader,
     PermissionDenied,
     Unavailable,
@@ -66,6 +67,9 @@ class IdentityService:
         self._node = edge.node
         self._optional_registrar = registrar
         self._next_advance_at = 0.0
+        self._noted_serials: set[int] = set()
+        if registrar is not None:
+            edge.note_certificate = self._note_application
 
     @property
     def _registrar(self) -> Registrar:
@@ -103,6 +107,17 @@ class IdentityService:
             with suppress(VaultClosed):  # certificates must be renewed all the same
                 reply.sealing = self._registrar.node_keys()[1]
         return reply
+
+    def _note_application(self, caller: Caller, certificate: bytes) -> None:
+        """Queue an application's certificate if the journal lacks it. etcd's clients never call Trusted."""
+        if caller.identity is None or not caller.grant or caller.serial in self._noted_serials:
+            return
+        with suppress(JournalError):  # its next connection tries again
+            self._node.check_readable()
+            value = self._read(issued_key(caller.identity.short))
+            if value is None or read_issued(value).serial < caller.serial:
+                self._queue_for_recording(certificate)
+                self._noted_serials.add(caller.serial)
 
     def _queue_for_recording(self, certificate: bytes) -> None:
         """Queue a certificate to be recorded in the journal once there is a leader."""

@@ -115,6 +115,13 @@ def test_an_offline_identity_is_listed_after_the_command_that_its_warning_names(
     assert "app/late" in synod("ca", "list", *site.machines.target).out
 
 
+def test_an_application_that_uses_only_etcds_api_can_be_revoked_by_name(site, synod):
+    etcd = site.etcd(site.issue("quiet", "--prefix=quiet/"))
+    etcd.put(b"quiet/a")
+    until(lambda: synod("revoke", "app/quiet", *site.machines.target).code == 0)
+    until(lambda: isinstance(etcd.outcome(pb.RangeRequest(key=b"quiet/a")), tuple))
+
+
 @pytest.mark.parametrize(
     ("words", "why"),
     [
