@@ -7,3 +7,5 @@ cpdef list commits(object slot, object entry, object outcome)
 
 @cython.locals(changes=dict, deleted=list, written=set)
 cdef tuple _changes(object mutations, object batch, object offer, dict results)
+
+cdef inline bint _is_wanted(bytes key, tuple prefixes, object keys) except -1

@@ -115,7 +115,12 @@ def matching(
     """Return the commits that change one of ``keys`` or a key under ``prefixes``, with only such changes."""
     matches = []
     for commit in candidates:
-        changes = [each for each in commit[6] if each[0].startswith(prefixes) or each[0] in keys]
+        whole = commit[6]
+        changes = [each for each in whole if _is_wanted(each[0], prefixes, keys)]
         if changes:
-            matches.append(commit if len(changes) == len(commit[6]) else Commit(*commit[:6], tuple(changes)))
+            matches.append(commit if len(changes) == len(whole) else Commit(*commit[:6], tuple(changes)))
     return matches
+
+
+def _is_wanted(key: bytes, prefixes: tuple[bytes, ...], keys: frozenset[bytes]) -> bool:
+    return key.startswith(prefixes) or key in keys

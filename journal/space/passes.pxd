@@ -43,7 +43,7 @@ cpdef tuple decode_some(object slots, object until, long long work_max)
 @cython.locals(offset=cython.longlong, place=cython.longlong)
 cpdef tuple keys_and_places(list run)
 
-@cython.locals(offset=cython.longlong, place=cython.longlong, changes=list)
+@cython.locals(offset=cython.longlong, place=cython.longlong, bits=cython.int, changes=list, whole=tuple)
 cpdef tuple pick(list run, long long skipped, list places, Py_ssize_t index, long long bytes_max, list picked)
 
 cpdef tuple page_fields(bytes key, bytes sealed)

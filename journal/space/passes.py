@@ -172,17 +172,19 @@ def pick(
     ``run`` lacks the first ``skipped`` commits of the run that the places refer to. Stops at its end, or
     after ``bytes_max``. Returns the next index and the bytes left.
     """
+    bits = INDEX_BITS  # a C variable, if compiled
     while index < len(places) and bytes_max > 0:
-        offset = places[index] >> INDEX_BITS
+        offset = (place := places[index]) >> bits
         if offset - skipped >= len(run):
             break
         commit, changes = run[offset - skipped], []
-        while index < len(places) and (place := places[index]) >> INDEX_BITS == offset:
-            change = commit[6][place - (offset << INDEX_BITS)]
+        whole = commit[6]
+        while index < len(places) and (place := places[index]) >> bits == offset:
+            change = whole[place - (offset << bits)]
             changes.append(change)
             bytes_max -= 64 + len(change[0]) + len(change[1] or b"")
             index += 1
-        picked.append(commit if len(changes) == len(commit[6]) else Commit(*commit[:6], tuple(changes)))
+        picked.append(commit if len(changes) == len(whole) else Commit(*commit[:6], tuple(changes)))
     return index, bytes_max
 
 
