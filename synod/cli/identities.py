@@ -275,11 +275,6 @@ def issue(
     grant = checked_grant(role, prefixes, read_only)
     keys = keys_of(node_dir) or node_dir / IDENTITY
     _say_identity(enrolment.issue(keys, role, name, hosts, folder, certificate_life, grant), as_json)
-    if grant is not None:  # the other roles are used by Synod's own programs, which register them
-        warn(
-            "the cluster does not know this identity yet, so `synod ca rotate` would lock it out. Run "
-            f"`synod ca renew --identity {shown_path(folder)}` now, and then from cron"
-        )
 
 
 def _say_identity(made: Credentials, as_json: bool) -> None:

@@ -107,14 +107,6 @@ def test_a_grant_lasts_from_its_token_through_renewal_until_revocation(site, syn
     assert synod("revoke", "app/unseen", "--unlisted", *site.machines.target).code == 0
 
 
-def test_an_offline_identity_is_listed_after_the_command_that_its_warning_names(site, synod, tmp_path):
-    node, at = site.machines.folder / "node 1", site.machines.target[:2]
-    done = synod("ca", "issue", "app", "late", "--prefix=late/", f"--dir={tmp_path}/a", f"--node-dir={node}")
-    assert "app/late" not in synod("ca", "list", *site.machines.target).out
-    assert synod(*done.err.split("`")[3].split()[1:], *at).code == 0
-    assert "app/late" in synod("ca", "list", *site.machines.target).out
-
-
 def test_an_application_that_uses_only_etcds_api_can_be_revoked_by_name(site, synod):
     etcd = site.etcd(site.issue("quiet", "--prefix=quiet/"))
     etcd.put(b"quiet/a")
