@@ -277,9 +277,8 @@ class Cluster:
             [fault] = fault_round.faults
             async with self._turn:
                 nodes = self._harness.by_rank(fault.ranks)
-                if (self._harness.down | self._harness.paused).isdisjoint(
-                    nodes
-                ):  # or it would undo the test's
+                stopped_by_test = self._harness.down | self._harness.paused
+                if stopped_by_test.isdisjoint(nodes):  # the end of the fault would revive them
                     self.fault_count += 1
                     await INJECTORS[fault.kind](self._harness, fault, nodes)
             await trio.sleep(fault_round.calm_s)
