@@ -369,6 +369,8 @@ class NodeLoop:
                     self.wake()
                 return
             work += proposal.work
+            if proposal.work > proposal.offers:  # not only plain puts
+                self._newer.check_proposal(proposal)
             slot = core.propose(proposal.value, now)
             assert slot is not None
             assert slot == next_slot, (slot, next_slot)

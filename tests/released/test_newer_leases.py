@@ -48,6 +48,7 @@ def test_1_0_neither_gets_a_vote_nor_opens_the_data_after_a_newer_lease(fourth, 
     ):
         journal.offer(Offer((LeaseGrant(2**63, 600_000),)))
         journal.offer(Offer((LeaseRevoke(2**63),)))
+    assert "has format 3" in refusal(fourth, *node_words(tmp_path, "1", first))
     with running(tmp_path, "1", first), sync.connect([first]) as journal:
         with started(fourth, *node_words(tmp_path, "2", second), "--join", "--members", f"1={first}"):
             until(lambda: mark_at(second) is not None)
@@ -57,7 +58,6 @@ def test_1_0_neither_gets_a_vote_nor_opens_the_data_after_a_newer_lease(fourth, 
             with pytest.raises(OfferInvalid, match=r"version 1\.1 on every member"):
                 journal.offer(Offer((LeaseGrant(2**63, 600_000),)))
         assert synod_alone("snapshot", "save", backup, "--endpoints", first).code == 0
-    assert "has format 3" in refusal(fourth, *node_words(tmp_path, "1", first))
     assert "has format 2" in refusal(fourth, "-m", "synod", "verify", backup)
     new = "--cluster", "new", "--members", f"1={first}", "--only", "1", "--dir", str(tmp_path / "restored")
     assert (result := synod_alone("snapshot", "restore", backup, *new)).code == 0, result

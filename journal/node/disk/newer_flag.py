@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from journal.intake.newer import was_admitted
+from journal.intake.admission import Proposal
+from journal.intake.newer import has_newer, was_admitted
 from journal.node.disk.writer import Writer
 from journal.space.leases import Lease
 from journal.storage.newer import has_newer_format, newer_writes
@@ -25,6 +26,11 @@ class NewerFlag:
         if not self.is_set:
             self._writer.log(self._writes)
         self.is_set = True
+
+    def check_proposal(self, proposal: Proposal) -> None:
+        """Set the flag if a leader's entry has such an offer. Only others' entries pass the validator."""
+        if not self.is_set and any(has_newer(batch[3], proposal.work) for batch in proposal.batches):
+            self.set()
 
     def check_leases(self, leases: Mapping[int, Lease]) -> None:
         """Set the flag if a key space that did not come through the log has such a lease."""

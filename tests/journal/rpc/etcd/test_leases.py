@@ -107,6 +107,18 @@ async def test_an_older_learner_is_promoted_unless_a_newer_lease_has_existed(aut
         assert isinstance(result, int)
 
 
+@pytest.mark.parametrize("grant", NEWER)
+async def test_a_newer_lease_closes_the_directory_of_its_leader_too(autojump_clock, grant):
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        await trio.sleep(1)
+        await submit(leader, Offer((LeaseGrant(4, 60_000),)))
+        assert not leader._newer.is_set
+        await submit(leader, Offer((Put(b"plain", b""),)), Offer((grant,)))
+        await trio.sleep(1)
+        assert [node._newer.is_set for node in cluster.nodes.values()] == [True] * 3
+
+
 async def test_a_directory_that_gets_a_newer_lease_in_a_snapshot_is_closed_to_older_versions(autojump_clock):
     async with running(3, SMALL) as cluster:
         leader = await cluster.leader()
