@@ -654,7 +654,7 @@ class Space:
         live = self.versions.live
         writes = self.index_step() if live.needs_reindex and self.is_compacting else []
         if not live.needs_reindex and self.is_compacting:
-            writes += self.versions.compact_step(self.compacted, max_records) + live.writes(self.revision)
+            writes += self.versions.compact_step(self.compacted, max_records) + self.index_step()
         return writes
 
     def shorten_replay(self, max_records: int) -> list[Write]:

@@ -112,8 +112,9 @@ def create(target: AnyTarget, cluster_name: str, name: str, default: bool | None
 @click.argument("size", required=False, metavar="[SIZE|auto]")
 @settings_options(is_new=False)
 def scale(target: AnyTarget, cluster_name: str, name: str, size: str | None, **given: Any) -> None:
-    """Set a pool's size by hand, or change how it scales; omitted options keep their values.
+    """Set a pool's size by hand, or change how it scales.
 
+    Options that you omit keep their values.
     A size overrides demand, --min and --max until you give `auto`. Machines are drained first, and stay if
     their tasks fit nowhere else or if they hold data.
     """

@@ -143,7 +143,7 @@ def test_every_query_of_the_dashboard_names_metrics_that_there_are(
     nodes, programs = names(families(fetch(node["http"], "/metrics")[1])), set[str]()
     for found in served.values():
         programs |= names(found)
-    programs |= {name for name, (by, *_) in documented().items() if "balancer" in by}  # none runs here
+    programs |= set(documented("a balancer"))  # none runs here
     assert len(list(queries())) > 50
     for title, query in queries():
         samples = programs if "$programs" in query or "program_info" in query else nodes
