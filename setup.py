@@ -42,7 +42,8 @@ class BuildNoted(build_ext):
         for name, path in compiled.items():
             if path.exists():
                 stem = Path(*name.split("."))
-                sources = stem.with_suffix(".py"), stem.with_suffix(".pxd"), Path("journal/rpc/fields.pxi")
+                included = sorted(Path("journal").rglob("*.pxi"))
+                sources = stem.with_suffix(".py"), stem.with_suffix(".pxd"), *included
                 source = b"".join(each.read_bytes() for each in sources)
                 path.with_name(f"{stem.name}.compiled").write_text(sha256(source).hexdigest())
 
