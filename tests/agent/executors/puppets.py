@@ -28,6 +28,7 @@ from cluster.records import ContainerDefinition, LinuxParameters, Task, TaskDefi
 from cluster.records.frameworks import ExecutorEvent, Launch
 from cluster.records.tasks import FrameworkTask
 from cluster.state import InstanceView, TaskView
+from journal.client import OfferRejected
 from journal.offers import Offer, Put, prefix_range
 from tests.dockerd import IMAGE, Dockerd
 from tests.support.agent.cluster import CLUSTER, Console
@@ -105,9 +106,15 @@ class Puppet:
             created_at=time.time(),
         )
         journal = self.console.journal
-        placing = offers.place(CLUSTER, self.instance.id, task, record, at=await journal.revision())
         written = Offer((Put(Kind.LAUNCH.key(CLUSTER, self.instance.id, task), launch.pack()),))
-        await self.console.feed.reached(await journal.offer(offers.together(placing, written)))
+        while True:
+            placing = offers.place(CLUSTER, self.instance.id, task, record, at=await journal.revision())
+            try:
+                await self.console.feed.reached(await journal.offer(offers.together(placing, written)))
+                return
+            except OfferRejected as conflict:  # a restarted agent serves its executors before it connects
+                if conflict.receipt.key != Kind.ALIVE.key(CLUSTER, self.instance.id):
+                    raise
 
     async def launch(self, task_id: str, *, cpu: int = 10, memory: int = 16, **info: Any) -> str:
         """Place a task inside it; return Synod's id of that."""

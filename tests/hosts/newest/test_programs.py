@@ -3,6 +3,7 @@
 import re
 import subprocess
 import sys
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -33,4 +34,6 @@ def test_a_suite_passes_with_the_newest_programs(suite):
     selection = ("-m", "system and not long", "-k", "not ([process] or [process- or -process] or bubblewrap)")
     tests = ("tests/hosts/newest/versions.py", *SUITES[suite])
     command = [*WITH_LAYER, sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *selection, *tests]
-    assert subprocess.run(command, cwd=ROOT).returncode == 0
+    # Without --basetemp, pytest also cleans up after other runs, and an error there loses its report.
+    with TemporaryDirectory(ignore_cleanup_errors=True) as scratch:
+        assert subprocess.run([*command, f"--basetemp={scratch}/tmp"], cwd=ROOT).returncode == 0
