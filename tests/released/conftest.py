@@ -17,7 +17,7 @@ from synod.cli.values import to_json
 from tests.released.make import unpack
 
 HERE = Path(__file__).parent
-FIRST, SECOND, THIRD, FOURTH = "fb476e4", "45a87bd", "735d3f7d", "95b224d9"
+FIRST, SECOND, THIRD, FOURTH, FIFTH = "fb476e4", "45a87bd", "735d3f7d", "95b224d9", "f8b7800c"
 READY_S = 60.0
 
 
@@ -106,3 +106,9 @@ def third(tmp_path_factory: pytest.TempPathFactory) -> Released:
 def fourth(tmp_path_factory: pytest.TempPathFactory) -> Released:
     """Return the source and the promises of 1.0.0."""
     return shared(FOURTH, tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def fifth(tmp_path_factory: pytest.TempPathFactory) -> Released:
+    """Return what 1.1.0 left."""
+    return shared(FIFTH, tmp_path_factory)

@@ -10,7 +10,7 @@ and leaves ``tests/released/REVISION/``:
 * ``promises.json``: its protocols, importable modules and commands (``promises.py``).
 
 With ``--code-only`` it leaves only the source and the promises: for a release whose tests run it to get data,
-or whose data ``workloads.py`` records.
+or whose data ``workloads.py`` or ``aged.py`` records.
 
 The nodes' addresses are part of what they wrote, so they are the same in every run of the tests.
 """

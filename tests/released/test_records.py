@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.conftest import HERE, Released
+from tests.harness.sets import in_ci
+from tests.released.conftest import HERE
 
 
 def stored_form(source: Path) -> set[str]:
@@ -15,7 +16,8 @@ def stored_form(source: Path) -> set[str]:
 
 
 @pytest.mark.slow
-def test_every_field_and_enum_value_keeps_its_stored_name(third: Released) -> None:
-    released = stored_form(third.source())
+@pytest.mark.parametrize("release", in_ci(1, ["fifth", "fourth", "third"]))
+def test_every_field_and_enum_value_keeps_its_stored_name(release, request):
+    released = stored_form(request.getfixturevalue(release).source())
     assert {"Step.retryDelayS", "Share.priorityMax may be absent"} <= released
     assert sorted(released - stored_form(HERE.parents[1])) == []

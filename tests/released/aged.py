@@ -1,0 +1,73 @@
+"""Record a release's journal with a past: the index of live keys, long leases, and etcd's lock.
+
+Run ``python -m tests.released.aged REVISION`` after ``make.py REVISION --code-only``. It adds
+``cluster.tar.xz``, ``snapshot.synod.xz`` and ``said.json`` as ``make.py`` describes them.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from journal import sync
+from journal.offers import Delete, Offer, Put
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.pb.etcd_lock_pb2 import LockRequest
+from tests.released.make import BASE_PORT, HERE, Release, save, unpack
+from tests.support.journal.etcd import Client
+
+LEASES = {-7: 600, 2**62: 30 * 86_400}
+"""The TTL of each lease, by its id in etcd's API."""
+QUEUES, ROUNDS, KEYS = 3, 6, 100
+PRINT_IDENTITY = """
+from journal.security.grants import grant_of
+from journal.security.identity import identity
+shop = identity("shops", "app", "shop", grant_of([b"shop/", b"\\xff&"], is_read_only=True))
+print(shop, shop.leases.start)
+"""
+"""An application's certificate would expire, so only the identity in it, and its leases, are recorded."""
+
+
+def _fill(endpoint: str) -> dict[str, Any]:
+    """Leave a few live keys among many deleted ones; return the revisions after each round."""
+    revisions = []
+    with sync.connect([endpoint]) as journal, Client(endpoint) as etcd:
+        for turn in range(ROUNDS):
+            keys = [b"queue/%d/%d%03d" % (queue, turn, key) for queue in range(QUEUES) for key in range(KEYS)]
+            revisions.append(journal.offer(Offer(tuple(Put(key, key) for key in keys))))
+            journal.offer(Offer(tuple(Delete(key) for key in keys if not key.endswith(b"0"))))
+        journal.compact(revisions[2])
+        for lease, ttl_s in LEASES.items():
+            etcd(pb.LeaseGrantRequest(ID=lease, TTL=ttl_s))
+            etcd.put(b"leased/%d" % lease, lease=lease)
+        lock = etcd(LockRequest(name=b"lock", lease=-7)).key
+    return {"at": revisions[2:4], "lock": lock.decode()}
+
+
+def main(revision: str) -> None:
+    with tempfile.TemporaryDirectory(prefix="synod-release-") as scratch:
+        work = Path(scratch)
+        with tarfile.open(HERE / revision / "source.tar.xz") as source:
+            unpack(source, work / "source")
+        synod = Release(work / "source", work / "cluster")
+        try:
+            synod(*f"up --detach --nodes 1 --agents 0 --tls off --timeout 90 --base-port {BASE_PORT}".split())
+            [node] = json.loads((synod.folder / "cluster.json").read_text())["nodes"]
+            said = _fill(node["endpoint"])
+            said["past"] = {
+                str(at): json.loads(synod("scan", "--json", "--at", str(at))) for at in said.pop("at")
+            }
+            said["scan"] = json.loads(synod("scan", "--json"))
+            synod("snapshot", "save", str(work / "snapshot.synod"))
+        finally:
+            synod("down")
+        said["identity"], said["first lease"] = synod.python("-c", PRINT_IDENTITY).split()
+        save(HERE / revision, work, said, "cluster")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,52 @@
+"""The journal with a past that 1.1.0 wrote (``aged.py``) opens whole, and goes on."""
+
+import pytest
+
+from journal import sync
+from journal.offers import DeleteRange, Offer, prefix_range
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.pb.etcd_lock_pb2 import LockRequest
+from journal.security.grants import Grant
+from journal.security.identity import parse_identity
+from synod.local import LocalCluster
+from synod.local.state import free_ports
+from tests.released.aged import LEASES
+from tests.released.conftest import READY_S
+from tests.released.test_workloads import move
+from tests.support.journal.etcd import Client
+from tests.synod.cli.conftest import FAST, synod_process
+from tests.synod.cli.conftest import synod as synod
+
+
+@pytest.mark.slow
+def test_its_records_leases_and_lock_go_on(fifth, synod, tmp_path):
+    cluster, endpoint = LocalCluster.load(fifth.cluster(tmp_path)), f"127.0.0.1:{free_ports(1)[0]}"
+    said = fifth.said
+    with synod_process(*move(synod, cluster.node_folder(1), cluster.cluster_id, endpoint), *FAST) as node:
+        try:
+            assert synod("status", "--wait", str(READY_S), "--endpoints", endpoint).code == 0
+            for scan in (said["scan"], *said["past"].values()):
+                today = synod("scan", "--json", "--at", str(scan["revision"]), "--endpoints", endpoint).json
+                assert today["records"] == scan["records"]
+            with sync.connect([endpoint]) as journal, Client(endpoint) as etcd:
+                for lease, ttl_s in LEASES.items():
+                    granted = etcd(pb.LeaseTimeToLiveRequest(ID=lease, keys=True))
+                    assert granted.grantedTTL == ttl_s and b"leased/%d" % lease in granted.keys
+                assert etcd(LockRequest(name=b"lock", lease=-7)).key == said["lock"].encode()
+                journal.offer(Offer((DeleteRange(*prefix_range(b"queue/")),)))
+                assert not journal.scan(*prefix_range(b"queue/")).items
+        finally:
+            node.kill()
+
+
+def test_its_directory_and_its_snapshot_are_whole(fifth, synod, tmp_path):
+    cluster, file = LocalCluster.load(fifth.cluster(tmp_path / "release")), fifth.snapshot()
+    restored = synod("snapshot", "restore", str(file), "--dir", str(tmp_path / "new"), "--json").json
+    for path in (file, cluster.node_folder(1), *restored["folders"].values()):
+        assert synod("verify", str(path)).code == 0, path
+
+
+def test_its_application_has_the_same_keys_and_leases(fifth):
+    shop = parse_identity(fifth.said["identity"])
+    assert shop.grant == Grant((b"shop/", b"\xff&"), is_read_only=True)
+    assert shop.leases.start == int(fifth.said["first lease"])
