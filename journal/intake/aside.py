@@ -62,4 +62,6 @@ class SetAside(Generic[T]):
         if check is None or not check.answers(offer):
             check = RangeCheck(offer, self._space)
             check.advance(work_max)
+            if check.result is None and not self.clients:
+                self.check = check  # the offer is set aside next, and its check goes on from here
         return check.result

@@ -29,15 +29,15 @@ from typing import Any, Final, TypeVar
 
 import msgpack
 
-from journal.intake.footprint import ROW_WORK, ROWS_TOGETHER
+from journal.intake.footprint import BYTES_PER_WORK, ROW_WORK, ROWS_TOGETHER
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX, Limits
 from journal.offers import DELETE, DELETE_RANGE, PUT, Reason, Rejected
 from journal.space import Folded, Space
 from journal.space.attempt import Attempt
 from journal.space.range_set import RangeSet, between
-from journal.space.record import MODIFIED, VERSION
+from journal.space.record import MODIFIED, PAYLOAD, VERSION
 from journal.space.spans import Row
-from journal.space.work import OPERATION, Steps
+from journal.space.work import Steps
 
 TOMBSTONES_MIN: Final = 64
 """An offer is rewritten if the fold would visit this many tombstones for it."""
@@ -50,6 +50,9 @@ WORTHWHILE_MAX: Final = 4_096
 TOMBSTONES_READ_MAX: Final = 2_000_000
 """The tombstones that the leader reads for an old condition, where the index cannot skip them. That takes
 seconds, for which other long checks wait (``aside``)."""
+CHECKED_ROW_WORK: Final = 1
+"""The work of checking one small record, as in the fold's own scan. The node pauses after each share of work,
+so a higher figure would make the leader's check slower than that scan."""
 DELETES_WORK_MAX: Final = 1_000_000
 """The work (``space.work``) that the leader spends on finding the keys of one offer's range deletes."""
 DELETES_MAX: Final = FOLD_DELETE_RANGE_KEYS_MAX
@@ -217,12 +220,15 @@ def _check_ranges(at: int, ranges: Ranges, space: Space) -> Steps[bool | Rejecte
                     return False
                 versions.trim()
                 rows, position = versions.rows(position, end, ROWS_TOGETHER, since=at)
+                live = size = 0
                 for key, record in rows:
                     if record[MODIFIED] > at:
                         return Rejected(Reason.RANGE, f"ranges[{index}]", key, record[MODIFIED])
-                live = sum([record[VERSION] > 0 for _key, record in rows])
+                    if record[VERSION]:
+                        live += 1
+                        size += len(record[PAYLOAD])
                 keys_left, tombstones_left = keys_left - live, tombstones_left - (len(rows) - live)
-                yield 1 + len(rows) * OPERATION
+                yield 1 + len(rows) * CHECKED_ROW_WORK + size // BYTES_PER_WORK
         checked.add(*bounds)
     return True
 

@@ -26,9 +26,9 @@ from journal.client import ClientConfig, Journal, OfferRejected, OfferUnknown, c
 from journal.connection import LOCAL
 from journal.errors import JournalError, RecordDamaged, SpaceFull, StorageError
 from journal.intake.footprint import ROWS_TOGETHER
+from journal.intake.rewrites import CHECKED_ROW_WORK
 from journal.node import Node
 from journal.offers import Offer, Put
-from journal.space.work import OPERATION
 from journal.types import Revision
 from synod.history.check import check
 from synod.history.client import record_json, record_tail, text
@@ -103,7 +103,7 @@ def _format(options: Options) -> Iterator[None]:
         (journal.space.dead_ranges, "RANGE_DELETIONS", (2, 128, 5)[options.seed // 9 % 3]),
         (journal.intake.rewrites, "TOMBSTONES_MIN", (64, 1, 64, 3, 64, 1, 64)[options.seed % 7]),
         # So that the check of an old condition on a few keys is a long one (``intake.aside``).
-        (journal.intake.rewrites, "OPERATION", 20 if options.seed % 7 in (1, 3) else OPERATION),
+        (journal.intake.rewrites, "CHECKED_ROW_WORK", 20 if options.seed % 7 in (1, 3) else CHECKED_ROW_WORK),
         (journal.intake.rewrites, "ROWS_TOGETHER", 3 if options.seed % 7 in (1, 3) else ROWS_TOGETHER),
         (journal.space.live, "REINDEX_ROWS_MAX", (3, 20, 100)[options.seed % 3]),
         (journal.space.live, "REPLAY_KEYS_MAX", (0, 10, 50, 200, 8_192)[options.seed % 5]),

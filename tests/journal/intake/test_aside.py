@@ -11,6 +11,7 @@ import pytest
 
 from journal.entries import pack_compaction
 from journal.errors import Overloaded, Unavailable
+from journal.intake.admission import CHECK_STEP_DIVISOR
 from journal.intake.gate import unpack_batch
 from journal.limits import Limits
 from journal.node.loop import CHECK_PAUSE_S
@@ -31,14 +32,14 @@ from tests.journal.space.world import LIMITS, batch
 __all__ = ["coarse_index", "small_limits"]
 pytestmark = pytest.mark.usefixtures("coarse_index")
 
-SMALL = Limits(entry_work_max=160)
+SMALL = Limits(entry_work_max=60)
 CONDITION = ((b"q/", b"q/m00550"),)
-TOMBSTONES = 550
+TOMBSTONES = 151
 PUT = Offer((Put(b"other", b""),))
 
 
 def with_long_check(limits: Limits = SMALL) -> tuple[Leader, Offer]:
-    """Return a leader, and an offer for which it must read ``TOMBSTONES``, too many for the fold."""
+    """Return a leader, and an offer whose range is too long for the fold. A check reads ``TOMBSTONES``."""
     leader = aged(limits=limits)
     offer = grow_old(leader, leader.space.revision)._replace(ranges=CONDITION)
     delete_and_grow_old(leader, b"q/m00550-")
@@ -91,6 +92,16 @@ def rows_read(monkeypatch: pytest.MonkeyPatch) -> Callable[[], int]:
     return taken
 
 
+def test_check_that_is_set_aside_goes_on_where_it_was_and_pauses_seldom(rows_read) -> None:
+    leader, offer = with_long_check()
+    rows_read()
+    verdicts, pauses = leader.submit(offer), 0
+    while leader.fold_queued() or not verdicts:
+        pauses += leader.admission.check_step()
+    assert rows_read() == TOMBSTONES
+    assert pauses <= TOMBSTONES / (SMALL.entry_work_max / CHECK_STEP_DIVISOR)
+
+
 def test_other_offers_pass_a_long_check_which_still_reads_each_tombstone_once(
     rows_read: Callable[[], int],
 ) -> None:
@@ -111,11 +122,10 @@ def test_other_offers_pass_a_long_check_which_still_reads_each_tombstone_once(
 
 
 def test_check_takes_larger_steps_on_a_busy_leader(rows_read: Callable[[], int]) -> None:
-    leader, offer = with_long_check()
-    leader.submit(offer)
-    step(leader, 2)
     reads = []
-    for puts in (1, 100, 1_000):
+    for puts in (1, 38, 1_000):
+        leader, offer = with_long_check()
+        leader.submit(offer)
         leader.submit(*[PUT] * puts)
         leader.fold_queued()
         rows_read()
@@ -304,7 +314,7 @@ def test_loss_of_leadership_fails_the_offers_that_are_set_aside(is_finished: boo
 async def test_idle_node_finishes_a_long_check_without_waiting_for_its_timers(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("journal.intake.rewrites.OPERATION", 1_000)
+    monkeypatch.setattr("journal.intake.rewrites.CHECKED_ROW_WORK", 1_000)
     keys = [b"q/m%05d" % number for number in range(600)]
     async with running(1) as cluster:
         leader = await cluster.leader()
