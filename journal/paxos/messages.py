@@ -244,6 +244,8 @@ class SnapshotChunk:
     end: bytes
     """In the last chunk, the trailer that verifies the whole snapshot (``snapshots.Trailer``); else empty."""
     checksum: int
+    has_newer: bool = False
+    """The sender's ``NewerFlag``. The records do not show it once the lease has ended."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
@@ -115,6 +116,8 @@ class SnapshotHost:
             self.catch_up.on_trimmed(sender, message, now)
         elif isinstance(message, SnapshotChunk):
             self._counters.snapshot_received_bytes += len(message.records)
+            if message.has_newer:
+                self._newer.set()
             self.catch_up.on_chunk(sender, message, now)
         elif isinstance(message, SnapshotRefused):
             self.catch_up.on_refused(sender, message, now)
@@ -127,6 +130,7 @@ class SnapshotHost:
     ) -> None:
         if isinstance(answer, SnapshotChunk):
             self._counters.snapshot_sent_bytes += len(answer.records)
+            answer = replace(answer, has_newer=self._newer.is_set)
         self._node.send_to(peer, answer)
 
     # -- reading ----------------------------------------------------------------------

@@ -292,18 +292,20 @@ class SnapshotAsk(_message.Message):
     def __init__(self, view: _Optional[int] = ..., after: _Optional[bytes] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
-    __slots__ = ("view", "after", "records", "end", "checksum")
+    __slots__ = ("view", "after", "records", "end", "checksum", "has_newer")
     VIEW_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     CHECKSUM_FIELD_NUMBER: _ClassVar[int]
+    HAS_NEWER_FIELD_NUMBER: _ClassVar[int]
     view: int
     after: bytes
     records: bytes
     end: bytes
     checksum: int
-    def __init__(self, view: _Optional[int] = ..., after: _Optional[bytes] = ..., records: _Optional[bytes] = ..., end: _Optional[bytes] = ..., checksum: _Optional[int] = ...) -> None: ...
+    has_newer: bool
+    def __init__(self, view: _Optional[int] = ..., after: _Optional[bytes] = ..., records: _Optional[bytes] = ..., end: _Optional[bytes] = ..., checksum: _Optional[int] = ..., has_newer: _Optional[bool] = ...) -> None: ...
 
 class SnapshotRefused(_message.Message):
     __slots__ = ("view", "gone", "reason")

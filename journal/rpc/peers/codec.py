@@ -176,10 +176,10 @@ def pack_message(message: messages.Message) -> px.Envelope:
             return px.Envelope(trimmed=px.Trimmed(first=first, chosen=chosen))
         case messages.SnapshotAsk(view, after):
             return px.Envelope(snapshot_ask=px.SnapshotAsk(view=view, after=after))
-        case messages.SnapshotChunk(view, after, records, end, checksum):
+        case messages.SnapshotChunk(view, after, records, end, checksum, has_newer):
             return px.Envelope(
                 snapshot_chunk=px.SnapshotChunk(
-                    view=view, after=after, records=records, end=end, checksum=checksum
+                    view=view, after=after, records=records, end=end, checksum=checksum, has_newer=has_newer
                 )
             )
         case messages.SnapshotRefused(view, is_gone, reason):
@@ -253,7 +253,9 @@ _DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
     "shown": lambda m: messages.Shown(_unpack_values(m.entries)),
     "trimmed": lambda m: messages.Trimmed(Slot(m.first), Slot(m.chosen)),
     "snapshot_ask": lambda m: messages.SnapshotAsk(m.view, m.after),
-    "snapshot_chunk": lambda m: messages.SnapshotChunk(m.view, m.after, m.records, m.end, m.checksum),
+    "snapshot_chunk": lambda m: messages.SnapshotChunk(
+        m.view, m.after, m.records, m.end, m.checksum, m.has_newer
+    ),
     "snapshot_refused": lambda m: messages.SnapshotRefused(m.view, m.gone, m.reason),
 }
 

@@ -119,11 +119,16 @@ async def test_a_newer_lease_closes_the_directory_of_its_leader_too(autojump_clo
         assert [node._newer.is_set for node in cluster.nodes.values()] == [True] * 3
 
 
-async def test_a_directory_that_gets_a_newer_lease_in_a_snapshot_is_closed_to_older_versions(autojump_clock):
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_a_directory_that_gets_a_newer_lease_in_a_snapshot_is_closed_to_older_versions(
+    autojump_clock, has_ended
+):
     async with running(3, SMALL) as cluster:
         leader = await cluster.leader()
         await trio.sleep(1)
         await submit(leader, Offer((NEWER[0],)))
+        if has_ended:
+            await submit(leader, Offer((LeaseRevoke(5),)))
         await compact(cluster, (await load(cluster, 60))[-1])
         await trimmed(cluster)
         storage = cluster.storages[4] = MemoryStorage()
