@@ -299,6 +299,12 @@ class _Checker:
             if base.revision > self.models[-1].revision:
                 self.models.append(Model(base.revision, base.items))
                 self._replay_until_gap()
+        # After a gap, a tail may have commits from before the key space was read again.
+        for revision in self.commits:
+            if revision > self.base and not any(
+                each.base < revision <= each.revision for each in self.models
+            ):
+                self.report.counts["revisions not judged"] += 1
 
     def _replay_until_gap(self) -> None:
         model = self.models[-1]

@@ -123,7 +123,7 @@ def test_the_check_resumes_after_commits_that_were_compacted_unread(tmp_path):
         judged(events, tmp_path)
     events[0]["foreign_any"] = True
     report = judged(events, tmp_path)
-    assert report.ok and report.counts["revisions not judged"] == 10, str(report)
+    assert report.ok and report.counts["revisions not judged"] == report.counts["revisions"] - 10, str(report)
 
     _, scan = next(pair for pair in pairs(events, "items") if pair[1]["revision"] > 20 and pair[1]["items"])
     base = {
@@ -133,4 +133,6 @@ def test_the_check_resumes_after_commits_that_were_compacted_unread(tmp_path):
         "items": scan["items"][1:],
         "resumes": True,
     }
-    assert Rule.READ_CONTENT in judged([*events, base], tmp_path).rules()
+    report = judged([*events, base], tmp_path)
+    assert Rule.READ_CONTENT in report.rules()
+    assert report.counts["revisions not judged"] == scan["revision"] - 10
