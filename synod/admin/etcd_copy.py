@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import cache
 from hashlib import sha256
 from itertools import groupby
 from operator import attrgetter
@@ -62,6 +63,12 @@ class Unfinished(NamedTuple):
     revision: int = 0
     operations: Sequence[bytes] = ()
     """The ``_digest`` of each."""
+    began: int = 0
+    """The destination's revision when the copy began, or 0 if nothing was written before ``revision``."""
+    done: bytes = b""
+    """The ``_chain`` of the operations on keys without a lease, from ``began`` to ``revision``."""
+    has_leased: bool = False
+    """Whether the copy has got to the leased keys."""
 
 
 class SharedLeases(NamedTuple):
@@ -132,24 +139,40 @@ def has_only(server: EtcdClient, prefix: bytes, unfinished: Unfinished) -> bool:
     """Like ``is_unchanged``, after an interrupted copy: any of its last operations may have taken effect."""
     own, span = set(unfinished.operations), bounds(prefix)
 
-    def records(revision: int, *, keys_only: bool) -> Iterator[pb.KeyValue]:
-        return server.records(*span, revision, keys_only=keys_only)
+    def unleased(revision: int) -> Iterator[pb.KeyValue]:
+        return (record for record in server.records(*span, revision) if not record.lease)
 
-    now = header_of(server, prefix).revision
-    for record in records(now, keys_only=False):
-        if record.mod_revision > unfinished.revision and _digest(_put(record)) not in own:
+    now, began = header_of(server, prefix).revision, unfinished.began or unfinished.revision
+    for record in server.records(*span, now):
+        # The earlier writes of the copy are not announced any more.
+        own_until = began if record.lease and not unfinished.has_leased else unfinished.revision
+        if record.mod_revision > own_until and _digest(_put(record)) not in own:
             return False
-    unleased = (record for record in records(unfinished.revision, keys_only=True) if not record.lease)
+    is_alive = cache(lambda lease: server.time_to_live(lease).TTL > 0)
     try:
+        if unfinished.began:
+            done = differences(unleased(unfinished.revision), unleased(began))
+            if _chain(b"", done) != unfinished.done:
+                return False
+        present = (record.key for record in server.records(*span, now, keys_only=True))
         return all(
-            _digest(operation) in own
-            for operation in differences(records(now, keys_only=True), unleased)
-            if operation.HasField("request_delete_range")
+            _digest(_delete(record.key)) in own or (record.lease and not is_alive(record.lease))
+            for record in _without(server.records(*span, unfinished.revision, keys_only=True), present)
         )
     except EtcdFailed as error:
         if "compacted" not in error.reason:
             raise
         return False  # a deletion cannot be ruled out
+
+
+def _without(records: Iterator[pb.KeyValue], keys: Iterator[bytes]) -> Iterator[pb.KeyValue]:
+    """Yield the ``records`` whose keys are not among ``keys``. Both are sorted."""
+    key = next(keys, None)
+    for record in records:
+        while key is not None and key < record.key:
+            key = next(keys, None)
+        if key != record.key:
+            yield record
 
 
 def lease_conflict(
@@ -247,33 +270,39 @@ def copy(
     Raises ``CopyFailed`` or ``EtcdFailed``."""
     start, end = bounds(prefix)
     revision, wanted = header_of(source, prefix).revision, _Contents()
+    began, done = header_of(destination, prefix).revision, b""
     written = deleted = 0
+    differs = CopyDiffers(f"the copy differs from {source.name}: a client is writing to {destination.name}")
 
-    def present(*, is_leased: bool) -> Iterator[pb.KeyValue]:
-        records = destination.records(start, end, header_of(destination, prefix).revision)
-        return (record for record in records if bool(record.lease) == is_leased)
+    def present(at: int, *, is_leased: bool) -> Iterator[pb.KeyValue]:
+        return (record for record in destination.records(start, end, at) if bool(record.lease) == is_leased)
 
-    def write(batches: Iterable[list[pb.RequestOp]]) -> None:
-        nonlocal written, deleted
+    def write(batches: Iterable[list[pb.RequestOp]], *, is_leased: bool) -> None:
+        nonlocal written, deleted, done
         for group in _groups(batches):
             operations = [operation for batch in group for operation in batch]
-            announce(Unfinished(header_of(destination, prefix).revision, [*map(_digest, operations)]))
+            now = header_of(destination, prefix).revision
+            announce(Unfinished(now, [*map(_digest, operations)], began, done, is_leased))
             for batch in group:
                 _write(destination, batch)
+            done = done if is_leased else _chain(done, operations)
             puts = sum(operation.HasField("request_put") for operation in operations)
             written, deleted = written + puts, deleted + len(operations) - puts
             tell(f"{written:,} keys written")
 
-    announce(Unfinished(header_of(destination, prefix).revision))
+    announce(Unfinished(began))
     unleased = wanted.adding(source.records(start, end, revision))
-    write(_batches(differences(unleased, present(is_leased=False))))
+    write(_batches(differences(unleased, present(began, is_leased=False))), is_leased=False)
 
     leases = sorted({record.lease for record in wanted.leased}.union(() if prefix else source.leases()))
     ttls = {lease: ttl_s for lease, ttl_s in _for_each(source.granted_s, leases) if ttl_s > 0}
     wanted.leased = [record for record in wanted.leased if record.lease in ttls]  # the others have just ended
     with _granted(destination, ttls):  # first, so that no key expires after it was found in place
-        held = {record.key: _detached(record) for record in present(is_leased=True)}
-        write(leased_differences(wanted.leased, held))
+        granted_at = header_of(destination, prefix).revision
+        held = {record.key: _detached(record) for record in present(granted_at, is_leased=True)}
+        if any(record.mod_revision > began for record in held.values()):
+            raise differs  # maybe a lock that a client holds, and that the next line would delete
+        write(leased_differences(wanted.leased, held), is_leased=True)
         deleted -= sum(record.key in held for record in _out_of_line(wanted.leased, held))  # they came back
         for lease in sorted(set(earlier.ids) - ttls.keys()):  # keys with another prefix keep a lease
             if not source.granted_s(lease) and not destination.time_to_live(lease, keys=True).keys:
@@ -283,9 +312,7 @@ def copy(
         for _record in actual.adding(destination.records(start, end, verified)):
             pass
         if actual.comparable() != wanted.comparable():
-            raise CopyDiffers(
-                f"the copy differs from {source.name}: a client is writing to {destination.name}"
-            )
+            raise differs
         is_current = is_unchanged(source, prefix, State(revision, wanted.unleased_keys))
         renewed_after_s = time.time()
     shared = SharedLeases([*ttls], destination.name, renewed_after_s, time.time())
@@ -343,6 +370,13 @@ def _digest(operation: pb.RequestOp) -> bytes:
     put = operation.request_put
     fields = [operation.request_delete_range.key, put.key, put.value, put.lease]
     return sha256(msgpack.packb(fields)).digest()[:8]
+
+
+def _chain(earlier: bytes, operations: Iterable[pb.RequestOp]) -> bytes:
+    """Return a digest of ``operations`` in their order, after those whose digest is ``earlier``."""
+    for operation in operations:
+        earlier = sha256(earlier + _digest(operation)).digest()
+    return earlier
 
 
 def _write(destination: EtcdClient, batch: list[pb.RequestOp]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
+from math import inf
 from pathlib import Path
 
 import click
@@ -116,6 +117,7 @@ def _copy(
     shared = etcd_copy.SharedLeases(*msgpack.unpackb(leases_record.value) if leases_record else ())
     if not replace and source_record is not None and not source_record.value:
         raise rejected(f"the last copy to {source.name} did not finish", "Repeat that, or give --replace.")
+    copied_revision = int(source_record.value.split()[0]) if source_record and source_record.value else 0
     if not replace and record is not None and not record.value:
         last = etcd_copy.Unfinished(*msgpack.unpackb(unfinished_record.value) if unfinished_record else ())
         if not etcd_copy.has_only(destination, prefix, last):
@@ -123,6 +125,8 @@ def _copy(
                 f"{destination.name} has been written to, or compacted, since the last copy was interrupted",
                 "With --replace, the copy overwrites or deletes every key that differs.",
             )
+        # The interrupted copy may itself have renewed leases and deleted their keys, but revoked no live one.
+        copied_revision, shared = 0, shared._replace(renewed_before_s=inf)
     elif not replace:
         earlier = etcd_copy.State(*map(int, record.value.split())) if record else etcd_copy.State(0, 0)
         if not etcd_copy.is_unchanged(destination, prefix, earlier):
@@ -131,14 +135,15 @@ def _copy(
                 f"{destination.name} {what} with this --prefix",
                 "Check --prefix. With --replace, the copy overwrites or deletes every key that differs.",
             )
-        copied_revision = int(source_record.value.split()[0]) if source_record and source_record.value else 0
-        if record and (
-            what := etcd_copy.lease_conflict(source, destination, prefix, copied_revision, shared)
-        ):
-            raise rejected(
-                f"since the last copy, a client of {destination.name} has {what}",
-                "With --replace, the copy undoes that.",
-            )
+    if (
+        record
+        and not replace
+        and (what := etcd_copy.lease_conflict(source, destination, prefix, copied_revision, shared))
+    ):
+        raise rejected(
+            f"since the last copy, a client of {destination.name} has {what}",
+            "With --replace, the copy undoes that.",
+        )
     with progress(f"copying from {source.name} to {destination.name}", quiet=target.as_json) as tell:
         try:
             copied = etcd_copy.copy(source, destination, prefix, shared, announce, tell)

@@ -264,6 +264,71 @@ def test_interrupted_copy_goes_on_unless_a_client_has_written_since(sides, monke
     assert copy().code == (2 if meanwhile else 0) and contents(node) == before
 
 
+def interrupt(copy, monkeypatch, *, after_writes, meanwhile=lambda: None):
+    """Run a copy that announces each Txn by itself. ``meanwhile`` is called after the first."""
+    write, writes = EtcdClient.write, []
+
+    def disturbed(self, operations):
+        write(self, operations)
+        writes.append(operations)
+        if len(writes) == 1:
+            meanwhile()
+        if len(writes) == after_writes:
+            raise EtcdFailed(self.name, grpc.StatusCode.UNAVAILABLE, "gone")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(etcd_copy, "BATCH_OPERATIONS", 1)
+        patch.setattr(etcd_copy, "ANNOUNCED_OPERATIONS", 1)
+        patch.setattr(EtcdClient, "write", disturbed)
+        return copy().code
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        None,
+        pb.PutRequest(key=b"a", value=b"new"),
+        pb.PutRequest(key=b"new"),
+        pb.PutRequest(key=b"new", lease=2),
+        pb.DeleteRangeRequest(key=b"a"),
+    ],
+)
+def test_write_long_before_the_interruption_is_not_overwritten(leased, monkeypatch, write):
+    copy, etcd, node = leased
+    for key in (b"a", b"b", b"c", b"d"):
+        etcd.put(key)
+    assert interrupt(copy, monkeypatch, after_writes=3, meanwhile=lambda: write and node(write)) == 3
+    before = contents(node)
+    assert copy().code == (2 if write else 0) and contents(node) == (before if write else contents(etcd))
+
+
+@pytest.mark.parametrize("after_writes", [1, 2, 3, 4, 5])
+def test_copy_that_is_interrupted_among_the_leased_keys_goes_on(leased, monkeypatch, after_writes):
+    copy, etcd, node = leased
+    etcd(pb.DeleteRangeRequest(key=b"lock"))
+    etcd.put(b"plain")
+    for key, lease in ((b"first", 2), (b"lock", 1), (b"last", 2)):
+        etcd.put(key, lease=lease)
+    assert interrupt(copy, monkeypatch, after_writes=after_writes) == 3
+    assert copy().code == 0 and contents(node) == contents(etcd)
+
+
+@pytest.mark.parametrize("release", [pb.DeleteRangeRequest(key=b"lock"), pb.LeaseRevokeRequest(ID=1)])
+def test_lock_released_after_an_interrupted_copy_does_not_come_back(leased, monkeypatch, release):
+    copy, etcd, node = leased
+    etcd.put(b"a")
+    assert interrupt(copy, monkeypatch, after_writes=1) == 3
+    node(release)
+    assert copy().code == 2 and set(node.items()) == {b"a"}
+
+
+def test_lock_taken_during_the_copy_is_not_deleted(leased, monkeypatch):
+    copy, etcd, node = leased
+    etcd.put(b"a")
+    assert interrupt(copy, monkeypatch, after_writes=0, meanwhile=lambda: node.put(b"taken", lease=2)) == 1
+    assert b"taken" in node.items()
+
+
 def test_refused_key_is_named_and_the_copy_goes_on_without_it(sides):
     copy, etcd, node = sides
     etcd.put(b"a")
