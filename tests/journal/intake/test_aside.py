@@ -123,7 +123,7 @@ def test_other_offers_pass_a_long_check_which_still_reads_each_tombstone_once(
 
 def test_check_takes_larger_steps_on_a_busy_leader(rows_read: Callable[[], int]) -> None:
     reads = []
-    for puts in (1, 38, 1_000):
+    for puts in (1, 34, 1_000):
         leader, offer = with_long_check()
         leader.submit(offer)
         leader.submit(*[PUT] * puts)
