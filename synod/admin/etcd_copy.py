@@ -16,9 +16,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from enum import IntEnum
 from functools import cache
 from hashlib import sha256
 from itertools import groupby
+from math import inf
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeVar
 
@@ -49,12 +51,21 @@ class CopyFailed(JournalError):
 class CopyDiffers(CopyFailed):
     """Another client has written to the destination."""
 
+    def __init__(self, destination: EtcdClient) -> None:
+        super().__init__(f"the copy differs from its source: a client is writing to {destination.name}")
+
 
 class State(NamedTuple):
     """Enough of a range to tell later whether a client has written to it. Leases may end meanwhile."""
 
     revision: int
     unleased_keys: int
+
+
+class Stage(IntEnum):
+    UNLEASED_KEYS = 0
+    GRANTS = 1
+    LEASED_KEYS = 2
 
 
 class Unfinished(NamedTuple):
@@ -67,12 +78,12 @@ class Unfinished(NamedTuple):
     """The destination's revision when the copy began, or 0 if nothing was written before ``revision``."""
     done: bytes = b""
     """The ``_chain`` of the operations on keys without a lease, from ``began`` to ``revision``."""
-    has_leased: bool = False
-    """Whether the copy has got to the leased keys."""
+    stage: int = Stage.UNLEASED_KEYS
 
 
 class SharedLeases(NamedTuple):
-    """The leases of a finished copy. They got their whole TTL at ``destination`` between two Unix times."""
+    """The leases of the last copy. They got their whole TTL at ``destination`` between two Unix times. The
+    later one is infinite if that copy was interrupted while it renewed them."""
 
     ids: Sequence[int] = ()
     destination: str = ""
@@ -135,44 +146,53 @@ def is_unchanged(server: EtcdClient, prefix: bytes, earlier: State) -> bool:
     return unleased_keys == earlier.unleased_keys
 
 
-def has_only(server: EtcdClient, prefix: bytes, unfinished: Unfinished) -> bool:
+def has_only(server: EtcdClient, prefix: bytes, unfinished: Unfinished, shared: SharedLeases) -> bool:
     """Like ``is_unchanged``, after an interrupted copy: any of its last operations may have taken effect."""
     own, span = set(unfinished.operations), bounds(prefix)
+    now, began = header_of(server, prefix).revision, unfinished.began or unfinished.revision
+    own_leases = {0, *shared.ids} if unfinished.stage == Stage.LEASED_KEYS else {0}
 
     def unleased(revision: int) -> Iterator[pb.KeyValue]:
         return (record for record in server.records(*span, revision) if not record.lease)
 
-    now, began = header_of(server, prefix).revision, unfinished.began or unfinished.revision
-    for record in server.records(*span, now):
-        # The earlier writes of the copy are not announced any more.
-        own_until = began if record.lease and not unfinished.has_leased else unfinished.revision
-        if record.mod_revision > own_until and _digest(_put(record)) not in own:
-            return False
-    is_alive = cache(lambda lease: server.time_to_live(lease).TTL > 0)
+    def is_foreign(record: pb.KeyValue) -> bool:
+        # The copy's writes from ``began`` to ``revision`` are no longer announced one by one.
+        since = unfinished.revision if record.lease in own_leases else began
+        return record.mod_revision > since and _digest(_put(record)) not in own
+
+    if any(map(is_foreign, server.records(*span, now))):
+        return False
     try:
-        if unfinished.began:
-            done = differences(unleased(unfinished.revision), unleased(began))
-            if _chain(b"", done) != unfinished.done:
-                return False
-        present = (record.key for record in server.records(*span, now, keys_only=True))
-        return all(
-            _digest(_delete(record.key)) in own or (record.lease and not is_alive(record.lease))
-            for record in _without(server.records(*span, unfinished.revision, keys_only=True), present)
-        )
+        if _chain(b"", differences(unleased(unfinished.revision), unleased(began))) != unfinished.done:
+            return False
+        deleted = [record.key for record in _gone(server, prefix, unfinished.revision) if not record.lease]
+        if unfinished.stage != Stage.GRANTS:  # a lease that expired may have been granted again
+            since = began if unfinished.stage == Stage.UNLEASED_KEYS else unfinished.revision
+            deleted += _released(server, prefix, since)
     except EtcdFailed as error:
         if "compacted" not in error.reason:
             raise
         return False  # a deletion cannot be ruled out
+    return all(_digest(_delete(key)) in own for key in deleted)
 
 
-def _without(records: Iterator[pb.KeyValue], keys: Iterator[bytes]) -> Iterator[pb.KeyValue]:
-    """Yield the ``records`` whose keys are not among ``keys``. Both are sorted."""
-    key = next(keys, None)
-    for record in records:
-        while key is not None and key < record.key:
-            key = next(keys, None)
-        if key != record.key:
-            yield record
+def _released(server: EtcdClient, prefix: bytes, revision: int) -> list[bytes]:
+    """Return the leased keys of ``revision`` that are gone although their leases are alive."""
+    is_alive = cache(lambda lease: server.time_to_live(lease).TTL > 0)
+    return [
+        record.key for record in _gone(server, prefix, revision) if record.lease and is_alive(record.lease)
+    ]
+
+
+def _gone(server: EtcdClient, prefix: bytes, revision: int) -> Iterator[pb.KeyValue]:
+    """Yield the records of ``revision``, without values, whose keys no longer exist."""
+    present = server.records(*bounds(prefix), header_of(server, prefix).revision, keys_only=True)
+    new = next(present, None)
+    for old in server.records(*bounds(prefix), revision, keys_only=True):
+        while new is not None and new.key < old.key:
+            new = next(present, None)
+        if new is None or new.key != old.key:
+            yield old
 
 
 def lease_conflict(
@@ -262,47 +282,56 @@ def copy(
     destination: EtcdClient,
     prefix: bytes,
     earlier: SharedLeases,
-    announce: Callable[[Unfinished], None],
+    announce: Callable[[Unfinished, SharedLeases], None],
     tell: Callable[[str], None],
 ) -> Copied:
     """Make the keys under ``prefix`` at ``destination`` equal to those at ``source``, and verify that.
-    ``earlier`` is the last copy's. ``announce`` must store its argument, and ``tell`` gets the progress.
+    ``earlier`` is the last copy's. ``announce`` must store its arguments, and ``tell`` gets the progress.
     Raises ``CopyFailed`` or ``EtcdFailed``."""
     start, end = bounds(prefix)
     revision, wanted = header_of(source, prefix).revision, _Contents()
     began, done = header_of(destination, prefix).revision, b""
     written = deleted = 0
-    differs = CopyDiffers(f"the copy differs from {source.name}: a client is writing to {destination.name}")
+    shared = earlier
 
     def present(at: int, *, is_leased: bool) -> Iterator[pb.KeyValue]:
         return (record for record in destination.records(start, end, at) if bool(record.lease) == is_leased)
 
-    def write(batches: Iterable[list[pb.RequestOp]], *, is_leased: bool) -> None:
+    def enter(stage: Stage, operations: Iterable[pb.RequestOp] = ()) -> None:
+        now = header_of(destination, prefix).revision
+        announce(Unfinished(now, [*map(_digest, operations)], began, done, stage), shared)
+
+    def write(stage: Stage, batches: Iterable[list[pb.RequestOp]]) -> None:
         nonlocal written, deleted, done
         for group in _groups(batches):
-            operations = [operation for batch in group for operation in batch]
-            now = header_of(destination, prefix).revision
-            announce(Unfinished(now, [*map(_digest, operations)], began, done, is_leased))
+            enter(stage, operations := [operation for batch in group for operation in batch])
             for batch in group:
-                _write(destination, batch)
-            done = done if is_leased else _chain(done, operations)
+                _write(destination, batch, began)
+            if stage == Stage.UNLEASED_KEYS:
+                done = _chain(done, operations)
             puts = sum(operation.HasField("request_put") for operation in operations)
             written, deleted = written + puts, deleted + len(operations) - puts
             tell(f"{written:,} keys written")
 
-    announce(Unfinished(began))
+    enter(Stage.UNLEASED_KEYS)
     unleased = wanted.adding(source.records(start, end, revision))
-    write(_batches(differences(unleased, present(began, is_leased=False))), is_leased=False)
+    write(Stage.UNLEASED_KEYS, _batches(differences(unleased, present(began, is_leased=False))))
 
     leases = sorted({record.lease for record in wanted.leased}.union(() if prefix else source.leases()))
     ttls = {lease: ttl_s for lease, ttl_s in _for_each(source.granted_s, leases) if ttl_s > 0}
     wanted.leased = [record for record in wanted.leased if record.lease in ttls]  # the others have just ended
-    with _granted(destination, ttls):  # first, so that no key expires after it was found in place
+    if earlier.ids and _released(destination, prefix, began):
+        raise CopyDiffers(destination)
+    shared = earlier._replace(renewed_before_s=inf)
+    enter(Stage.GRANTS)
+    with _granted(destination, ttls) as renewed_after_s:  # first, so that no key expires once it is in place
+        shared = SharedLeases(sorted({*earlier.ids, *ttls}), destination.name, renewed_after_s, inf)
+        enter(Stage.LEASED_KEYS)
         granted_at = header_of(destination, prefix).revision
         held = {record.key: _detached(record) for record in present(granted_at, is_leased=True)}
         if any(record.mod_revision > began for record in held.values()):
-            raise differs  # maybe a lock that a client holds, and that the next line would delete
-        write(leased_differences(wanted.leased, held), is_leased=True)
+            raise CopyDiffers(destination)
+        write(Stage.LEASED_KEYS, leased_differences(wanted.leased, held))
         deleted -= sum(record.key in held for record in _out_of_line(wanted.leased, held))  # they came back
         for lease in sorted(set(earlier.ids) - ttls.keys()):  # keys with another prefix keep a lease
             if not source.granted_s(lease) and not destination.time_to_live(lease, keys=True).keys:
@@ -312,7 +341,7 @@ def copy(
         for _record in actual.adding(destination.records(start, end, verified)):
             pass
         if actual.comparable() != wanted.comparable():
-            raise differs
+            raise CopyDiffers(destination)
         is_current = is_unchanged(source, prefix, State(revision, wanted.unleased_keys))
         renewed_after_s = time.time()
     shared = SharedLeases([*ttls], destination.name, renewed_after_s, time.time())
@@ -379,23 +408,43 @@ def _chain(earlier: bytes, operations: Iterable[pb.RequestOp]) -> bytes:
     return earlier
 
 
-def _write(destination: EtcdClient, batch: list[pb.RequestOp]) -> None:
-    """Write ``batch``. If it is refused, write its operations one by one, to name the key at fault."""
+def _key_of(operation: pb.RequestOp) -> bytes:
+    return operation.request_put.key or operation.request_delete_range.key
+
+
+def _write(destination: EtcdClient, batch: list[pb.RequestOp], began: int) -> None:
+    """Write ``batch``, unless a client has put one of its keys after revision ``began``. If it is refused,
+    write its operations one by one, to name the key at fault."""
+    untouched = [
+        pb.Compare(key=key, target=pb.Compare.MOD, result=pb.Compare.LESS, mod_revision=began + 1)
+        for key in map(_key_of, batch)
+    ]
     try:
-        destination.write(batch)
+        if not destination.write(batch, untouched) and not _is_applied(destination, batch):
+            raise CopyDiffers(destination)
     except EtcdFailed as error:
         if not error.is_invalid:
             raise
         if len(batch) == 1:
-            key = batch[0].request_put.key or batch[0].request_delete_range.key
+            key = _key_of(batch[0])
             raise CopyFailed(f"{destination.name} refuses the key {key[:200]!r}: {error.reason}") from None
         for operation in batch:
-            _write(destination, [operation])
+            _write(destination, [operation], began)
+
+
+def _is_applied(destination: EtcdClient, batch: list[pb.RequestOp]) -> bool:
+    """Return whether the keys are as ``batch`` leaves them, as after an attempt whose reply was lost."""
+    for operation in batch:
+        records = destination.range(pb.RangeRequest(key=(key := _key_of(operation)))).kvs
+        if _digest(_put(records[0]) if records else _delete(key)) != _digest(operation):
+            return False
+    return True
 
 
 @contextmanager
-def _granted(destination: EtcdClient, ttls: dict[int, int]) -> Iterator[None]:
-    """Grant the leases of ``ttls``, and keep them alive. On exit each has its whole TTL left."""
+def _granted(destination: EtcdClient, ttls: dict[int, int]) -> Iterator[float]:
+    """Grant the leases of ``ttls``, and keep them alive. Each has had its whole TTL left after the Unix time
+    that is yielded, and has it again on exit."""
     due: dict[int, float] = {}
     stop = threading.Event()
 
@@ -416,13 +465,18 @@ def _granted(destination: EtcdClient, ttls: dict[int, int]) -> Iterator[None]:
             raise CopyFailed(f"lease {lease:x} lasts {left_s} s at {destination.name}, not {ttl_s} s")
         due[lease] = time.monotonic() + left_s / RENEWALS_PER_TTL
 
+    def renew_all() -> None:
+        if not all(destination.renew(ttls)):
+            raise CopyFailed(f"a lease has ended at {destination.name} during the copy")
+
     renewer = threading.Thread(target=renew, daemon=True)
     renewer.start()
     try:
         list(_for_each(grant, [*ttls]))
-        yield
-        if ttls and not all(destination.renew(ttls)):
-            raise CopyFailed(f"a lease has ended at {destination.name} during the copy")
+        granted_s = time.time()
+        renew_all()
+        yield granted_s
+        renew_all()
     finally:
         stop.set()
         renewer.join()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
-from math import inf
 from pathlib import Path
 
 import click
@@ -110,23 +109,28 @@ def _copy(
         if not isinstance(verdict := journal.offer(Offer(mutations, label="copy-etcd")), int):
             raise verdict if isinstance(verdict, JournalError) else rejected(f"{mark!r}: {verdict}")
 
-    def announce(unfinished: etcd_copy.Unfinished) -> None:
-        note(Put(mark, b""), Put(unfinished_mark, msgpack.packb(unfinished)))
+    def announce(unfinished: etcd_copy.Unfinished, leases: etcd_copy.SharedLeases) -> None:
+        mutations: list[Put | Delete] = [Put(mark, b""), Put(unfinished_mark, msgpack.packb(unfinished))]
+        if not unfinished.operations:  # a stage begins
+            mutations.append(Put(leases_mark, msgpack.packb(leases)))
+        if is_source_unfinished:  # this copy replaces that one
+            mutations.append(Delete(source_mark))
+        note(*mutations)
 
     source_record, record, leases_record, unfinished_record = journal.get_many(marks).records
     shared = etcd_copy.SharedLeases(*msgpack.unpackb(leases_record.value) if leases_record else ())
-    if not replace and source_record is not None and not source_record.value:
+    is_source_unfinished = source_record is not None and not source_record.value
+    if not replace and is_source_unfinished:
         raise rejected(f"the last copy to {source.name} did not finish", "Repeat that, or give --replace.")
     copied_revision = int(source_record.value.split()[0]) if source_record and source_record.value else 0
     if not replace and record is not None and not record.value:
         last = etcd_copy.Unfinished(*msgpack.unpackb(unfinished_record.value) if unfinished_record else ())
-        if not etcd_copy.has_only(destination, prefix, last):
+        if not etcd_copy.has_only(destination, prefix, last, shared):
             raise rejected(
                 f"{destination.name} has been written to, or compacted, since the last copy was interrupted",
                 "With --replace, the copy overwrites or deletes every key that differs.",
             )
-        # The interrupted copy may itself have renewed leases and deleted their keys, but revoked no live one.
-        copied_revision, shared = 0, shared._replace(renewed_before_s=inf)
+        copied_revision = 0  # the interrupted copy may itself have deleted leased keys
     elif not replace:
         earlier = etcd_copy.State(*map(int, record.value.split())) if record else etcd_copy.State(0, 0)
         if not etcd_copy.is_unchanged(destination, prefix, earlier):

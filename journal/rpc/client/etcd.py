@@ -77,8 +77,10 @@ class EtcdClient:
             start = page.kvs[-1].key + b"\0"
             limit = max(1, min(4 * limit, PAGE_KEYS_MAX, len(page.kvs) * PAGE_BYTES // page.ByteSize()))
 
-    def write(self, operations: Sequence[pb.RequestOp]) -> None:
-        self._unary("KV/Txn", pb.TxnRequest(success=operations), pb.TxnResponse.FromString)
+    def write(self, operations: Sequence[pb.RequestOp], conditions: Sequence[pb.Compare] = ()) -> bool:
+        """Return whether ``conditions`` held. On a retry, they may fail through the first attempt."""
+        request = pb.TxnRequest(compare=conditions, success=operations)
+        return self._unary("KV/Txn", request, pb.TxnResponse.FromString).succeeded
 
     def leases(self) -> list[int]:
         response = self._unary(

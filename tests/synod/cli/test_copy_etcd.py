@@ -225,9 +225,10 @@ def test_write_during_the_copy_is_reported(sides, monkeypatch, side):
     copy, etcd, node = sides
     write = EtcdClient.write
 
-    def disturbed(self, operations):
-        write(self, operations)
+    def disturbed(self, *arguments):
+        succeeded = write(self, *arguments)
         (etcd if side == "source" else node).put(b"a", b"meanwhile")
+        return succeeded
 
     etcd.put(b"a")
     with monkeypatch.context() as patch:
@@ -251,8 +252,8 @@ def test_interrupted_copy_goes_on_unless_a_client_has_written_since(sides, monke
     etcd.put(b"c")
     write = EtcdClient.write
 
-    def unanswered(self, operations):
-        write(self, operations)
+    def unanswered(self, *arguments):
+        write(self, *arguments)
         raise EtcdFailed(self.name, grpc.StatusCode.UNAVAILABLE, "gone")
 
     with monkeypatch.context() as patch:
@@ -268,13 +269,14 @@ def interrupt(copy, monkeypatch, *, after_writes, meanwhile=lambda: None):
     """Run a copy that announces each Txn by itself. ``meanwhile`` is called after the first."""
     write, writes = EtcdClient.write, []
 
-    def disturbed(self, operations):
-        write(self, operations)
-        writes.append(operations)
+    def disturbed(self, *arguments):
+        succeeded = write(self, *arguments)
+        writes.append(arguments)
         if len(writes) == 1:
             meanwhile()
         if len(writes) == after_writes:
             raise EtcdFailed(self.name, grpc.StatusCode.UNAVAILABLE, "gone")
+        return succeeded
 
     with monkeypatch.context() as patch:
         patch.setattr(etcd_copy, "BATCH_OPERATIONS", 1)
@@ -322,11 +324,83 @@ def test_lock_released_after_an_interrupted_copy_does_not_come_back(leased, monk
     assert copy().code == 2 and set(node.items()) == {b"a"}
 
 
-def test_lock_taken_during_the_copy_is_not_deleted(leased, monkeypatch):
+@pytest.mark.parametrize(("after_writes", "codes"), [(0, (1, 2)), (2, (3, 2))])
+@pytest.mark.parametrize(
+    "write",
+    [
+        pb.PutRequest(key=b"taken", lease=2),
+        pb.DeleteRangeRequest(key=b"lock"),
+        pb.PutRequest(key=b"c", value=b"new"),
+    ],
+)
+def test_write_during_a_copy_is_kept(leased, monkeypatch, write, after_writes, codes):
+    copy, etcd, node = leased
+    for key in (b"a", b"b", b"c"):
+        etcd.put(key)
+    first = interrupt(copy, monkeypatch, after_writes=after_writes, meanwhile=lambda: node(write))
+    assert (first, copy().code) == codes
+    assert node.items().get(write.key) == getattr(write, "value", None)
+
+
+def test_lock_taken_while_leased_keys_are_copied_is_kept(leased, monkeypatch):
+    copy, etcd, node = leased
+    for key in (b"a", b"b", b"c"):
+        etcd.put(key, lease=2)
+    node(pb.LeaseGrantRequest(ID=3, TTL=600))
+    assert interrupt(copy, monkeypatch, after_writes=2, meanwhile=lambda: node.put(b"taken", lease=3)) == 3
+    assert copy().code == 2 and b"taken" in node.items()
+
+
+def test_lock_renewed_after_an_interrupted_copy_outlives_its_original(leased, monkeypatch):
     copy, etcd, node = leased
     etcd.put(b"a")
-    assert interrupt(copy, monkeypatch, after_writes=0, meanwhile=lambda: node.put(b"taken", lease=2)) == 1
-    assert b"taken" in node.items()
+    assert interrupt(copy, monkeypatch, after_writes=1) == 3
+    etcd(pb.LeaseRevokeRequest(ID=1))
+    pass_time(monkeypatch, 300)
+    assert "renewed the lease 1" in copy().err and b"lock" in node.items()
+
+
+def test_lease_that_an_interrupted_copy_granted_stays_revoked(sides, monkeypatch):
+    copy, etcd, node = sides
+    etcd(pb.LeaseGrantRequest(ID=1, TTL=600))
+    etcd.put(b"lock", lease=1)
+    assert interrupt(copy, monkeypatch, after_writes=1) == 3
+    node(pb.LeaseRevokeRequest(ID=1))
+    assert "revoked the lease 1" in copy().err
+
+
+def test_key_that_expired_before_an_interrupted_grant_comes_back(leased, monkeypatch):
+    copy, etcd, node = leased
+    granted = etcd_copy._granted
+
+    def expired_and_interrupted(destination, ttls):
+        node(pb.LeaseRevokeRequest(ID=1))
+        with granted(destination, ttls):
+            raise EtcdFailed(destination.name, grpc.StatusCode.UNAVAILABLE, "gone")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(etcd_copy, "_granted", expired_and_interrupted)
+        assert copy().code == 3
+    assert copy().code == 0 and contents(node) == contents(etcd)
+
+
+def test_write_that_is_sent_twice_is_not_taken_for_a_clients(leased, monkeypatch):
+    copy, etcd, node = leased
+    etcd(pb.DeleteRangeRequest(key=b"lock"))
+    etcd.put(b"a", b"value")
+    etcd.put(b"b", lease=2)
+    write = EtcdClient.write
+    monkeypatch.setattr(EtcdClient, "write", lambda *given: write(*given) and write(*given))
+    assert copy().code == 0 and contents(node) == contents(etcd)
+
+
+def test_interrupted_way_back_from_an_interrupted_copy_goes_on(sides, monkeypatch):
+    copy, etcd, node = sides
+    for key in (b"a", b"b", b"c"):
+        etcd.put(key)
+    assert interrupt(copy, monkeypatch, after_writes=1) == 3
+    assert interrupt(lambda: copy("--back", "--replace"), monkeypatch, after_writes=1) == 3
+    assert copy("--back").code == 0 and contents(etcd) == contents(node)
 
 
 def test_refused_key_is_named_and_the_copy_goes_on_without_it(sides):
@@ -347,9 +421,9 @@ def test_leases_are_renewed_while_the_copy_goes_on(sides, monkeypatch):
     monkeypatch.setattr(etcd_copy, "RENEWALS_PER_TTL", 10**6)
     monkeypatch.setattr(EtcdClient, "renew", lambda self, ids: renewals.append(ids) or renew(self, ids))
     monkeypatch.setattr(
-        etcd_copy, "is_unchanged", lambda *given: until(lambda: renewals) and is_unchanged(*given)
+        etcd_copy, "is_unchanged", lambda *given: until(lambda: [1] in renewals) and is_unchanged(*given)
     )
-    assert copy("--replace").code == 0 and renewals[0] == [1]
+    assert copy("--replace").code == 0 and [1] in renewals
 
 
 def test_member_that_is_down_is_passed_over_and_bad_addresses_are_refused(sides, servers, tmp_path):
