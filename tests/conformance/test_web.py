@@ -64,4 +64,12 @@ def test_workers_count_under_a_lock_and_leave_the_masters_alone(server, tls, tmp
         assert recipes.leader(journal, b"master", timeout_s=1) == master
         with journal.tail(0, keys=[b"count"]) as tail:
             clients = {next(tail.commits()).client for _ in range(VISITS)}
+
+            def has_new_worker():
+                get("/")
+                clients.add(next(tail.commits()).client)
+                return len(clients) > 2
+
+            if "gunicorn" in server:  # on a fast machine, the visits may end before a worker is replaced
+                until(has_new_worker)
         assert len(clients) > 2 if "gunicorn" in server else len(clients) == 1
