@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from typing import Any
 
@@ -256,6 +257,11 @@ async def test_client_whose_unread_responses_exceed_the_limit_is_disconnected() 
         await here.put(b"key", VALUE)
         wide = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}) + more(0, 1 << 30)
         async with client_of(here, frames.PREFACE + wide) as client:
+            await eventually(lambda: other_connections(here))
+            (connection,) = other_connections(here)
+            # The kernel's default buffer can take 4 MB of these 5 MB, which leaves less than the limit.
+            server_socket = connection._transport.get_extra_info("socket")
+            server_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65_536)
             await client.send(*(call(stream) for stream in range(1, 201, 2)))
             await eventually(lambda: here.node.counters.limits_hit["direct_unread_bytes_max"] == 1)
             await eventually(lambda: not other_connections(here))
