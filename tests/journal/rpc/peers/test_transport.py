@@ -465,9 +465,12 @@ async def test_peer_reopens_its_stream_and_is_checked_again_when_it_joins_or_lea
         one.transport.set_peers({NodeId(2): two.endpoint})
         await eventually(lambda: one.log.named("peer.connected"))
         two.transport.set_peers({NodeId(1): one.endpoint})
-        await eventually(lambda: [peer for peer, _incarnation in second.asked].count(1) == 2)
+        await eventually(lambda: len(one.log.named("peer.connected")) == 2)
+        await eventually(lambda: two.log.named("peer.connected"))
+        assert second.asked == [(1, b"11111111")] * 3  # for both streams of node 1, and for that of node 2
         two.transport.set_peers({})
-        await eventually(lambda: second.asked.count((1, b"11111111")) > 2)
+        await eventually(lambda: len(one.log.named("peer.connected")) == 3)
+        assert second.asked == [(1, b"11111111")] * 4
 
 
 @guest
