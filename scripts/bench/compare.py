@@ -133,11 +133,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         with ExitStack() as stack:
             trees = stack.enter_context(tree_of(options.against)), ROOT
-            sides = [Side(tree) for tree in trees]
-            for side in sides:
+            sides = []
+            for tree in trees:  # one after the other, or both could choose the same free ports
+                side = Side(tree)
                 stack.callback(side.close)
-            for side in sides:
                 side.hears()
+                sides.append(side)
             for case in track(cases, "measuring", console=console, transient=True):
                 before, now = compare(sides[0], sides[1], case, options.turns)
                 ratios = [new / old for old, new in zip(before, now, strict=True)]
