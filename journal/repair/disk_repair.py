@@ -37,6 +37,7 @@ from journal.storage.records import (
     PROMISED_COPY,
     SPANS,
     STARTS,
+    SUMMARY,
     number_of,
 )
 from journal.types import Ballot, NodeId, Slot
@@ -149,6 +150,9 @@ class DiskRepair:
             self._log_damage(
                 error, "it is dropped: old copies may go unnoticed until the peers report it again"
             )
+            return [(key, None)]
+        if family == SUMMARY:
+            self._log_damage(error, "it is dropped: tails read those slots from the log")
             return [(key, None)]
         if family == SPANS:
             self._log_damage(error, "it is rebuilt from the keys")

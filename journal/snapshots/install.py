@@ -21,7 +21,7 @@ from journal.snapshots.fetch import Phase, Transfer, staged
 from journal.snapshots.records import FAMILIES, Trailer
 from journal.storage import Storage, Write
 from journal.storage.log import trimmed_write
-from journal.storage.records import ENDED, LOG_FAMILIES, SPANS, STAGED, STATE, family_end, number_key
+from journal.storage.records import ENDED, LOG_FAMILIES, SPANS, STAGED, STATE, SUMMARY, family_end, number_key
 from journal.storage.usage import Sized
 
 STEP_BYTES = 4 * 1024 * 1024
@@ -51,7 +51,7 @@ def has_room_to_install(storage: Storage, disk: Sized, limits: Limits) -> bool:
 
 def replaced_ranges(end: Trailer) -> list[tuple[bytes, bytes]]:
     """Return the storage ranges that installing a snapshot deletes: the key space, and the log up to it."""
-    whole = [(family, family_end(family)) for family in (*FAMILIES, ENDED, SPANS)]
+    whole = [(family, family_end(family)) for family in (*FAMILIES, ENDED, SPANS, SUMMARY)]
     return whole + [(family, number_key(family, end.slot + 1)) for family in LOG_FAMILIES]
 
 

@@ -66,6 +66,7 @@ NAMES = {
     records.OUTCOME: "outcome",
     records.RECENT: "recent keys",
     records.SPANS: "index of live keys",
+    records.SUMMARY: "summary of the log",
     records.SESSION: "session",
     records.LEASE: "lease",
     records.BINDING: "binding",
@@ -218,6 +219,8 @@ def _describe_key(key: bytes) -> str:
         return f"{name} of slot {number_of(key)}"
     if key[:1] == records.ENDED and len(rest) == 8:
         return f"{name} of the slot of revision {number_of(key)}"
+    if key[:1] == records.SUMMARY and len(rest) == 8:
+        return f"{name} up to revision {number_of(key)}"
     if key[:1] == records.HISTORY and len(rest) >= 8:
         return f"{name} of {rest[8:]!r} up to revision {number_of(key[:9])}"
     return f"{name} {rest!r}" if rest else name

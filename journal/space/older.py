@@ -19,7 +19,7 @@ the start of history.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from itertools import chain
 from typing import Final
@@ -28,7 +28,7 @@ import msgpack
 
 from journal.commits import commits
 from journal.errors import RecordDamaged, RevisionCompacted
-from journal.space.passes import heads_in, page_fields
+from journal.space.passes import RECORD_BYTES, heads_in, page_fields
 from journal.space.slot_index import read_slot_index
 from journal.storage import Reader
 from journal.storage.log import read_value
@@ -135,6 +135,26 @@ class OlderVersions:
         pages = self._reader.iterate(number_key(ENDED, first), number_key(ENDED, page_last + 1))
         whole = self._reader.iterate(number_key(HISTORY, first), number_key(HISTORY, last + 1))
         return heads_in(chain(pages, whole), bytes_max)
+
+    def superseded_by(self, puts: Iterable[tuple[bytes, int]]) -> Heads:
+        """Like ``between``, for a few ``puts`` in small slots: each a key and the revision that wrote it."""
+        heads: Heads = {}
+        for put in puts:
+            key, revision = put
+            # If the put is its slot's last revision, this finds the page without a search for the slot.
+            if put not in heads and not self._add_heads(number_key(ENDED, revision), heads):
+                last = self._place_of(Revision(revision))[1]
+                if last != revision:
+                    self._add_heads(number_key(ENDED, last), heads)
+            if put not in heads:
+                self._add_heads(number_key(HISTORY, revision) + key, heads)
+        return heads
+
+    def _add_heads(self, stored_key: bytes, heads: Heads) -> bool:
+        raw = self._reader.get(stored_key)
+        if raw is not None:
+            heads.update(heads_in([(stored_key, raw)], RECORD_BYTES + len(raw)) or {})
+        return raw is not None
 
     def value(self, key: bytes, revision: int) -> bytes:
         """Return the value that ``revision`` gave to ``key``. Raises ``RecordDamaged``."""

@@ -16,7 +16,7 @@ from journal.errors import RecordDamaged
 from journal.space.record import HEAD_BYTES
 from journal.storage import Reader
 from journal.storage.checksum import crc32
-from journal.storage.log import BALLOT_BYTES, GONE, LogStore
+from journal.storage.log import BALLOT_BYTES, GONE, LogStore, numbered_records
 from journal.storage.records import ACCEPTED, ENDED, OUTCOME, number_key, verify_checksum
 from journal.types import Revision, Slot
 
@@ -75,7 +75,7 @@ def stored_slots(log: LogStore, reader: Reader, first: int, last: int) -> Genera
     They end early at a damaged one, and raise ``RecordDamaged`` if there was none before it.
     """
     entries = log.records(Slot(first), Slot(last))
-    outcomes = reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last + 1))
+    outcomes = numbered_records(reader, OUTCOME, first, last)
     folded = None
     try:
         for slot in range(first, last + 1):

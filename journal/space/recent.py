@@ -23,6 +23,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, takewhile
+from operator import attrgetter
 
 import msgpack
 
@@ -163,14 +164,14 @@ class RecentKeys:
 
     def _runs_after(self, at: int) -> list[_Run]:
         """Return the sorted runs that have the keys changed after revision ``at``, newest first."""
-        runs = list(takewhile(lambda run: run.last > at, reversed(self._runs)))
+        runs = []
+        while self._runs and self._runs[-1].last > at:
+            runs.append(self._runs.pop())
+        if len(runs) >= RUNS_UNMERGED:
+            runs = _merged(runs)
+        self._runs.extend(reversed(runs))
         for run in runs:
             run.sort()
-        if len(runs) >= RUNS_UNMERGED:
-            for _ in runs:
-                self._runs.pop()
-            runs = _merged(runs)
-            self._runs.extend(reversed(runs))
         return runs
 
 
@@ -190,7 +191,7 @@ def first_record_after(reader: Reader, revision: int, applied: Slot) -> bytes:
 
 
 def _merged(runs: list[_Run]) -> list[_Run]:
-    """Merge sorted ``runs``, newest first, but none beyond the size of all newer ones together.
+    """Merge ``runs``, newest first, but none beyond the size of all newer ones together.
 
     So their sizes grow geometrically, and a search that needs part of a run examines at most twice the keys
     that changed since its revision, however many came and went before.
@@ -206,8 +207,7 @@ def _merged(runs: list[_Run]) -> list[_Run]:
     merged = []
     for first, *older in groups:
         if older:
-            keys = sorted(chain(first.keys, *(run.keys for run in older)))  # timsort merges the sorted parts
-            first = _Run(first.last, list(dict.fromkeys(keys)))
-            first.is_sorted = True
+            # A dict keeps the order, so timsort finds the parts that are sorted already.
+            first = _Run(first.last, [*dict.fromkeys(chain(first.keys, *map(attrgetter("keys"), older)))])
         merged.append(first)
     return merged

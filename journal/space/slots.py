@@ -27,6 +27,7 @@ from journal.storage.records import (
     ENDED,
     LOG_FAMILIES,
     OUTCOME,
+    SUMMARY,
     family_end,
     number_key,
     number_of,
@@ -103,6 +104,7 @@ class Slots:
         """The log up to this revision is being trimmed incrementally."""
         self._recent_slots = SlotIndex(Slot(1), Revision(0))
         self._cached_after = lru_cache(OLDER_SLOTS_CACHED)(self._after)
+        self._slots_ahead = 0
         self._space = space
         self._trim_before: tuple[Revision, Slot] | None = None
 
@@ -178,7 +180,13 @@ class Slots:
         if revision > recent.base:
             return recent.place_of(revision)
         last = recent.first - 1
-        slot = bisect_left(range(last), revision, self.first, last, key=self._cached_after)
+        # In a quiet journal slots and revisions advance together, so the previous answer leads to this one.
+        slot = revision + self._slots_ahead
+        if not (
+            self.first < slot <= last and self._cached_after(slot - 1) < revision <= self._cached_after(slot)
+        ):
+            slot = bisect_left(range(last), revision, self.first, last, key=self._cached_after)
+            self._slots_ahead = slot - revision
         return Slot(slot), self._cached_after(slot)
 
     def _after(self, slot: int) -> Revision:
@@ -212,12 +220,16 @@ class Slots:
         removed: list[Write] = [
             (number_key(family, slot), None) for slot in range(first, last) for family in LOG_FAMILIES
         ]
-        outcomes = self._space.reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last))
+        reader, summaries = self._space.reader, number_key(SUMMARY, self.base + 1)
+        outcomes = reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last))
         for key, raw in outcomes:
             head = outcome_head(verify_checksum(key, raw))
             if head.after > head.before:
                 removed.append((number_key(ENDED, head.after), None))
             self.base = head.after
+        removed += [
+            (key, None) for key, _raw in reader.iterate(summaries, number_key(SUMMARY, self.base + 1))
+        ]
         self.first = Slot(last)
         return [*removed, trimmed_write(Slot(last - 1))]
 

@@ -26,6 +26,7 @@ family     rest of the key             contents
 ``h``      last revision of a slot     versions superseded in that slot, with values in the log (``older``)
 ``m``      slot                        the keys that a recent slot changed
 ``r``      ``:``, a span's first key   the index of live keys, which is derived (``space.live``)
+``~``      last revision of a run      the keys that a run of small slots changed (``summaries``)
 ``s``      client, slot, batch         verdicts kept for exactly-once deduplication
 ``l``      lease                       a lease
 ``b``      lease, key                  a key bound to a lease
@@ -80,6 +81,8 @@ SWEPT: Final = b"w"
 SPACE_FAMILIES: Final = (STATE, CURRENT, HISTORY, ENDED, OUTCOME, RECENT, SESSION, LEASE, BINDING, SWEPT)
 """The key prefixes of all records that the fold writes, except memberships. The log can rebuild them."""
 SPANS: Final = b"r"
+SUMMARY: Final = b"~"
+"""It sorts last, so that a search past its end meets no deletion markers of another family."""
 TRIMMED: Final = b"t"
 STAGED: Final = b"x"
 TRANSFER: Final = b"y"

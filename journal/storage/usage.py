@@ -20,6 +20,7 @@ from journal.storage.records import (
     HISTORY,
     LOG_FAMILIES,
     OUTCOME,
+    SUMMARY,
     SWEPT,
     family_end,
     number_key,
@@ -111,8 +112,9 @@ class Usage:
     def removed(self) -> list[Range]:
         """Return the key ranges in which every record is permanently deleted."""
         ranges = [(family, number_key(family, self._slots.start)) for family in LOG_FAMILIES]
-        if self._slots:  # a slot's list of superseded versions is trimmed with it, but keyed by revision
-            ranges.append((ENDED, number_key(ENDED, _outcome_head(self._view, self._slots.start).before + 1)))
+        if self._slots:  # these are trimmed with their slots, but keyed by revision
+            first = _outcome_head(self._view, self._slots.start).before + 1
+            ranges += [(family, number_key(family, first)) for family in (ENDED, SUMMARY)]
         swept = self._view.get(SWEPT)
         return ranges if swept is None else [*ranges, (HISTORY, verify_checksum(SWEPT, swept))]
 
@@ -154,7 +156,7 @@ class Usage:
         return sum(self._from(family, first) for family in LOG_FAMILIES)
 
     def _versions_bytes(self, after: int) -> int:
-        return self._from(HISTORY, after + 1) + self._from(ENDED, after + 1)
+        return sum(self._from(family, after + 1) for family in (HISTORY, ENDED, SUMMARY))
 
     def _from(self, family: bytes, number: int) -> int:
         return self._disk.bytes_in(number_key(family, number), family_end(family))

@@ -15,6 +15,8 @@ import trio
 
 import journal.intake.rewrites
 import journal.node.disk.maintenance
+import journal.node.fold.summaries
+import journal.node.fold.tails
 import journal.space.copies
 import journal.space.dead_ranges
 import journal.space.live
@@ -113,6 +115,12 @@ def _format(options: Options) -> Iterator[None]:
         (journal.node.disk.maintenance, "COPY_ROUND_S", (0.1, 2.0, 0.5)[options.seed // 3 % 3]),
         (journal.space.versions, "TOMBSTONES_CACHED_MAX", (0, 16_384, 3)[options.seed // 2 % 3]),
     ]
+    if options.seed % 3 == 2:  # a run is too short for filtered tails to meet a summary of the usual size
+        constants += [
+            (journal.node.fold.summaries, "RUN_SLOTS_MIN", 2),
+            (journal.node.fold.summaries, "RUN_SLOTS_MAX", 6),
+            (journal.node.fold.tails, "NEAR_BYTES_MAX", -1),
+        ]
     was = [(module, name, getattr(module, name)) for module, name, _value in constants]
     try:
         for module, name, value in constants:

@@ -7,7 +7,8 @@ nothing for them. Nor does a lone reader that wants a good part of the log fill 
 than the decoding, and a later reader that decodes those slots again has as much to send.
 
 A lone reader that wants little *skims* instead, if it is the first to come that far: it decodes only the
-slots in whose bytes its keys' prefix occurs. Where each offer has its own slot, that halves the cost.
+slots in whose bytes its keys' prefix occurs. Where slots are small, even passing them is dear. There a reader
+that wants little needs neither, and reads only the slots that the stored ``summaries`` name.
 
 A reader advances in short *steps*. A step decodes about one stretch at most, but passes any number of cached
 ones. A reader that has passed many stops short of decoding more: otherwise each reader of a crowd would end
@@ -18,12 +19,15 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator
 from itertools import chain, takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple
 
 from journal.commits import Commit
+from journal.node.fold.summaries import RUN_SLOTS_MAX, Summaries, Summary, in_ranges
+from journal.node.fold.watches import Ranges
 from journal.offers import UINT64_MAX, prefix_range
 from journal.space.passes import INDEX_BITS, FoldedSlot, decode_some, keys_and_places, pick, read_on
 from journal.types import Revision, Slot
@@ -41,11 +45,13 @@ DENSE_DIVISOR: Final = 6
 """A reader wants a good part of the log if it wants 1/N of the first slots, up to either size."""
 SKIM_RANGES_MAX, SKIM_BYTES_MAX = 4, 1024 * 1024
 """Limits on the key ranges of a reader that skims, since each costs a search, and on what a step skips."""
+SKIMS_KEPT: Final = 64
+LOOKUP_SLOTS: Final = 3
+"""Looking up one slot costs as much as reading this many in a row."""
+SEEK_WORK: Final = 16
+"""The work of finding a summary or a single slot in storage."""
 KEY_BYTES, STRETCH_BYTES = 60, 600
 """Python's memory overhead for a key in a stretch, and for a stretch."""
-
-Ranges = Sequence[tuple[bytes, bytes]]
-"""Half-open key ranges that do not overlap. An empty end means no end."""
 
 
 @dataclass(slots=True)
@@ -90,16 +96,6 @@ class _Stretch(NamedTuple):
     slots: array[int]
     """The slot of each revision."""
     decoded_bytes: int
-
-    def places_of(self, ranges: Ranges) -> list[int]:
-        """Return the places of the changes in ``ranges``, in log order."""
-        keys = self.keys
-        places: list[int] = []
-        for start, end in ranges:
-            low = bisect_left(keys, start)
-            places += self.places[low : bisect_left(keys, end, low) if end else None]
-        places.sort()
-        return places
 
 
 def _sample(slots: Iterator[FoldedSlot]) -> list[FoldedSlot]:
@@ -158,42 +154,67 @@ class LogIndex:
         self,
         slots_from: Callable[[Slot, Slot | None], Iterator[FoldedSlot]],
         slot_of: Callable[[Revision], Slot],
+        summaries: Summaries,
     ) -> None:
+        self._summaries = summaries
         self._slots_from = slots_from
         self._slot_of = slot_of
         self._firsts: list[Revision] = []  # of the stretches, sorted
         self._stretches: LruCache[Revision, _Stretch] = LruCache(STRETCHES_BYTES_MAX, self._forget)
         self._decoded: LruCache[tuple[int, int], list[Commit]] = LruCache(DECODED_BYTES_MAX)
         """The commits of stretches and of single slots, by their first and last slot."""
-        self._skimmed = Revision(0)
-        """The furthest that a reader has skimmed. Whoever else comes that way builds the index."""
+        self._skimmed: deque[range] = deque(maxlen=SKIMS_KEPT)
+        """The revisions that were skimmed last. Whoever else comes that way builds the index."""
 
     def covers(self, revision: Revision) -> bool:
         return self._stretch_of(revision) is not None
+
+    def is_summarized(self, revision: Revision) -> bool:
+        """Return whether a summary includes ``revision``, or follows after a gap such as a restart leaves."""
+        summary = self._summaries.reaching(revision)
+        return summary is not None and summary.first - revision <= RUN_SLOTS_MAX
 
     def select(self, ranges: Ranges, step: Step) -> None:
         """Advance ``step`` by at least one revision, adding the commits that changed ``ranges``. Their other
         changes, and other commits, may be left out."""
         while not step.is_over:
-            stretch = self._stretch_of(Revision(step.last + 1))
+            first = Revision(step.last + 1)
+            stretch = self._stretch_of(first)
             if stretch is None:
                 if not step.may_decode:
                     return
-                slots = self._slots_from(self._slot_of(Revision(step.last + 1)), None)
-                sample = _sample(slots) if step.is_alone else []
-                if step.last >= self._skimmed and (prefixes := _rare_prefixes(sample, ranges)):
-                    _pass_on(chain(sample, slots), prefixes, step)
-                    self._skimmed = step.last
+                summary = self._summaries.reaching(first)
+                if summary is not None and summary.first <= first and self._skip(summary, ranges, step):
+                    continue
+                if (stretch := self._read_log(summary, ranges, step)) is None:
                     return
-                if _is_dense(sample, ranges):
-                    _pass_on(chain(sample, slots), (), step)
-                    return
-                stretch = self._build(chain(sample, slots), step)
             self._collect(stretch, ranges, step)
             step.work += len(ranges)
             step.passed_bytes += stretch.decoded_bytes
             if step.last < stretch.last or step.work >= 2 * STEP_WORK_MAX:
                 return
+
+    def _read_log(self, summary: Summary | None, ranges: Ranges, step: Step) -> _Stretch | None:
+        """Index the step's next slots, or advance a lone reader through them and return None. ``summary`` is
+        the next one; if it includes those slots, the reader wants many of them."""
+        first = Revision(step.last + 1)
+        is_dense = summary is not None and summary.first <= first
+        last_slot = None if summary is None or is_dense else Slot(summary.first_slot - 1)
+        slots = self._slots_from(self._slot_of(first), last_slot)
+        sample = _sample(slots) if step.is_alone and not is_dense else []
+        slots = chain(sample, slots)
+        if not any(first in skimmed for skimmed in self._skimmed) and (
+            prefixes := _rare_prefixes(sample, ranges)
+        ):
+            _pass_on(slots, prefixes, step)
+            if self._skimmed and self._skimmed[-1].stop == first:
+                first = Revision(self._skimmed.pop().start)
+            self._skimmed.append(range(first, step.last + 1))
+        elif step.is_alone and (is_dense or _is_dense(sample, ranges)):
+            _pass_on(slots, (), step)
+        else:
+            return self._build(slots, step)
+        return None
 
     def commit_at(self, revision: Revision, step: Step) -> Commit | None:
         """Return the commit of ``revision``; None if that takes decoding which ``step`` cannot afford."""
@@ -208,10 +229,30 @@ class LogIndex:
     def _forget(self, first: Revision) -> None:
         del self._firsts[bisect_left(self._firsts, first)]
 
+    def _skip(self, summary: Summary, ranges: Ranges, step: Step) -> bool:
+        """Advance ``step`` through ``summary`` by reading only the slots that may have changed ``ranges``,
+        as far as it can afford. Return False if reading them all is cheaper."""
+        slots = in_ranges(summary.keys, summary.slots, ranges)
+        if len(slots) * LOOKUP_SLOTS > len(summary.keys):
+            return False
+        if slots and step.last >= summary.first:
+            del slots[: bisect_left(slots, self._slot_of(Revision(step.last + 1)))]
+        for slot in dict.fromkeys(slots):
+            if (run := self._commits_of(slot, step)) is None:
+                return True
+            step.last = min(max(step.last, Revision(run[0].revision - 1)), step.until)
+            for commit in run[step.last + 1 - run[0].revision : max(step.until + 1 - run[0].revision, 0)]:
+                step.add(commit)
+            if step.is_over:
+                return True
+        step.last = min(summary.last, step.until)
+        step.work += SEEK_WORK + len(ranges)
+        return True
+
     def _collect(self, stretch: _Stretch, ranges: Ranges, step: Step) -> None:
         """Advance ``step`` to the end of ``stretch``, or as far as it gets."""
         first, end = stretch.first, min(stretch.last, step.until)
-        places = stretch.places_of(ranges)
+        places = in_ranges(stretch.keys, stretch.places, ranges)
         del places[: bisect_left(places, (step.last + 1 - first) << INDEX_BITS)]
         del places[bisect_left(places, (end + 1 - first) << INDEX_BITS) :]
         whole = self._decoded.get((stretch.slots[0], stretch.slots[-1])) if places else None
@@ -232,6 +273,7 @@ class LogIndex:
         run = self._decoded.get((slot, slot))
         if run is None and step.may_decode:
             run, _size = self._decode(self._slots_from(Slot(slot), Slot(slot)), 0, step)
+            step.work += SEEK_WORK
         return run
 
     def _decode(self, slots: Iterator[FoldedSlot], until: int, step: Step) -> tuple[list[Commit], int]:

@@ -20,8 +20,9 @@ from journal.commits import Commit, Interest, accepted_offers, outcome_head
 from journal.errors import InvalidRequest, Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture
 from journal.limits import Limits
 from journal.node.fold.key_search import CHANGE_COST, KeySearch
-from journal.node.fold.log_index import LogIndex, Ranges, Step
-from journal.node.fold.watches import Watch, Watches
+from journal.node.fold.log_index import LogIndex, Step
+from journal.node.fold.summaries import Summaries
+from journal.node.fold.watches import Ranges, Watch, Watches
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
 from journal.space.passes import FoldedSlot, read_on, stored_slots
@@ -43,6 +44,8 @@ SEARCH_COST_MIN, SEARCH_COST_MAX = 256, 100_000
 """Bounds on what a tail may spend on its keys' records (``key_search``). Between them, all lagging tails
 together may spend half the cost of a pass over the log, which they would share."""
 SEARCH_STEP_COST = 1_000
+SUMMARIZED_REVISIONS_MAX = 1_000_000
+"""While all lagging tails together lag by no more, passing summaries is cheaper than scanning key ranges."""
 
 
 class TailChunk(NamedTuple):
@@ -278,7 +281,7 @@ class TailHub:
         """Advance ``step`` by the records of the watched keys; return False if the log's index is cheaper."""
         search = self._lagging[watch]
         if not isinstance(search, KeySearch) or search.through <= step.after:
-            if search is False or self._index.covers(Revision(step.after + 1)):
+            if search is False or self._is_pass_cheap(watch.ranges, Revision(step.after + 1)):
                 return False
             search = KeySearch(self._space, watch.ranges, step.after)
         allowance = min((search.through - step.after) // 2 - self._searched, SEARCH_COST_MAX)
@@ -296,6 +299,15 @@ class TailHub:
             return step.last > step.after
         self._lagging[watch] = search
         return True
+
+    def _is_pass_cheap(self, ranges: Ranges, first: Revision) -> bool:
+        """Return whether a tail at revision ``first`` should pass on without trying a search."""
+        if self._index.covers(first):
+            return True
+        if all(end == start + b"\0" for start, end in ranges):  # a search costs one lookup for each
+            return False
+        is_short = (self._space.revision - first) * len(self._lagging) <= SUMMARIZED_REVISIONS_MAX
+        return is_short and self._index.is_summarized(first)
 
     def _visit(self, search: KeySearch, interest: Interest, step: Step) -> None:
         for revision in search.revisions(step.after):
@@ -369,7 +381,9 @@ class TailHub:
         return position
 
     def _new_index(self) -> LogIndex:
-        return LogIndex(self._slots_from, lambda revision: self._space.slots.of_revision(revision))
+        return LogIndex(
+            self._slots_from, lambda revision: self._space.slots.of_revision(revision), Summaries(self._space)
+        )
 
     def _read(self, after: Revision, until: Revision, bytes_max: int) -> TailChunk:
         first, last = Revision(after + 1), after

@@ -19,8 +19,10 @@ from journal.offers import PUT
 from journal.types import Revision
 
 if TYPE_CHECKING:
-    from journal.node.fold.log_index import Ranges
     from journal.space import Folded
+
+Ranges = Sequence[tuple[bytes, bytes]]
+"""Half-open key ranges that do not overlap. An empty end means no end."""
 
 
 class Watch:
@@ -111,7 +113,7 @@ class Watches:
         first = folded.first_revision
         notified = len(self._of_everything)
         if self._by_length or self._by_key:
-            keys = _keys(folded.batches, changed)
+            keys = mentioned_keys(folded.batches, changed)
             for key in sorted(self._by_key.keys() & keys):
                 notified += len(self._by_key[key])
                 for watch in self._by_key[key]:
@@ -127,7 +129,7 @@ class Watches:
         return notified
 
 
-def _keys(batches: Sequence[Any], changed: Iterable[bytes]) -> set[bytes]:
+def mentioned_keys(batches: Sequence[Any], changed: Iterable[bytes]) -> set[bytes]:
     """Return a superset of the keys that a slot's commits mention. That includes a key which one offer put
     and then deleted: the fold reports no change for it, so it is taken from the offer."""
     keys = set(changed)

@@ -50,6 +50,8 @@ BULK_EVENT_BYTES, BULK_BYTES_MAX = 768, 4 * 1024 * 1024
 """Limits on that read, which includes other keys: for each event, beside twice its value; and in all."""
 BULK_EVENTS_MAX: Final = 20_000
 """Limit on the events of such a chunk, since building pauses only between its commits."""
+SCATTERED_SLOTS, SCATTERED_PUTS_MAX = 2, 2_000
+"""With more slots than this for each put, a lookup for each is cheaper than that read. They have no pause."""
 BULK_PAUSE_EVENTS: Final = 512
 BULK_PIECES: Final = 64
 """The events that are built in bulk are handed on in pieces, this many to a full response."""
@@ -163,6 +165,22 @@ def _in_bulk(wanted: WatchSpec, commits: list[Commit], heads: Heads) -> Generato
             yield None
 
 
+def _is_scattered(commits: list[Commit], puts: int) -> bool:
+    """Return whether the ``puts`` of ``commits`` are few, and lie far apart among small slots."""
+    revisions, slots = commits[-1].revision - commits[0].revision, commits[-1].slot - commits[0].slot
+    return puts <= SCATTERED_PUTS_MAX and SCATTERED_SLOTS * puts < slots and revisions <= 2 * slots
+
+
+def _puts_of(commits: list[Commit], span: keys.Span) -> list[tuple[bytes, int]]:
+    start, end = span
+    return [
+        (key, commit.revision)
+        for commit in commits
+        for key, value, _lease in commit.changes
+        if value is not None and start <= key < end
+    ]
+
+
 class Events:
     """Builds the events of all watches of a node."""
 
@@ -262,6 +280,8 @@ class Events:
             return None  # another watch has built these events by key, and may have tried this read
         bytes_max = min(BULK_EVENT_BYTES * count + 2 * size, BULK_BYTES_MAX)
         try:
+            if not wanted.prev_kv and _is_scattered(commits, puts):
+                return self._space.versions.superseded_by(_puts_of(commits, wanted.span))
             return self._space.versions.superseded_between(first, last, bytes_max)
         except RecordDamaged:  # perhaps of a key that the watch does not need
             return None

@@ -12,7 +12,8 @@ import pytest
 from journal import decoding
 from journal.commits import commits, interest
 from journal.errors import RecordDamaged, RevisionCompacted
-from journal.node.fold import log_index, tails
+from journal.node.fold import log_index, summaries, tails
+from journal.node.fold.summaries import Summarizer
 from journal.node.fold.tails import TailHub
 from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Offer, Put
 from journal.paxos.messages import AcceptedValue
@@ -48,7 +49,8 @@ def interpret_passes(monkeypatch) -> None:
 class Journal:
     """A key space with its ``TailHub``, and the plain list of all commits to compare with."""
 
-    def __init__(self, recent_bytes: int = 0) -> None:
+    def __init__(self, recent_bytes: int = 0, *, summarizes: bool = False) -> None:
+        self._summarizes = summarizes
         self.world, self.commits = World(log_reach_bytes=1 << 20), []
         self._limits = replace(LIMITS, tail_recent_bytes_max=recent_bytes)
         self.restart()
@@ -58,11 +60,13 @@ class Journal:
         self.world.crash()
         self.space = self.world.space
         self.hub = TailHub(self.space, LogStore(self.world.storage, LIMITS), self._limits)
-        self.events = Events(self.space)
+        self.events, self.summarizer = Events(self.space), Summarizer()
 
     def offer(self, *offers: Offer) -> None:
         folded = self.world.fold(value := entry(batch(*offers)))
         self.commits += commits(folded.slot, value, folded.outcome)
+        if self._summarizes:
+            self.world.pending[-1][1].extend(self.summarizer.add(folded, self.space.changed.records))
         self.hub.publish(AcceptedValue(folded.slot, Ballot.ZERO, value), folded)
 
     def flush(self) -> None:
@@ -182,11 +186,17 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (events, "encoding", ENCODINGS),
         (log_index, "SAMPLE_CHANGES", [1, 64]),
         (log_index, "SKIM_BYTES_MAX", [0, 10**6]),
+        (log_index, "LOOKUP_SLOTS", [0, 3]),
+        (events, "SCATTERED_SLOTS", [0, 2]),
+        (summaries, "SMALL_SLOT", [2, 16]),
+        (summaries, "RUN_SLOTS_MIN", [1, 3]),
+        (summaries, "RUN_SLOTS_MAX", [3, 20]),
+        (summaries, "CACHE_BYTES_MAX", [0, 10**6]),
     ):
         monkeypatch.setattr(module, name, rng.choice(values))
     if seed % 4 > 1:
         interpret_passes(monkeypatch)
-    journal, readers = Journal(rng.choice([0, 2000, 10**6])), []
+    journal, readers = Journal(rng.choice([0, 2000, 10**6]), summarizes=seed % 5 > 0), []
 
     def write() -> None:
         journal.offer(*[random_offer(rng) for _ in range(rng.choice([1, 1, 6]))])
