@@ -44,6 +44,7 @@ def watch(prefix: bytes) -> bytes:
     return _field(1, _field(1, prefix or b"\0") + _field(2, end))
 
 
+DELETE_RANGE = "/etcdserverpb.KV/DeleteRange"
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
 TXN = "/etcdserverpb.KV/Txn"

@@ -5,27 +5,22 @@ Both sides are new clusters, and get the same requests from the same client.
 
 from __future__ import annotations
 
-import queue
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
 
-import grpc
 import trio
 
 from journal.rpc.pb import etcd_pb2 as pb
-from scripts.bench import etcd, fill, tls
+from scripts.bench import etcd, tls
+from scripts.bench.aged.backlog import backlog_rows
+from scripts.bench.aged.member import COST_MAX, Member, cpu_ms
 from scripts.bench.aged.operations import FIRST_IN_LINE
 from scripts.bench.bench import Bench
 from scripts.bench.etcd import Etcd
-from scripts.bench.loads import cpu_s
-from scripts.bench.nodes import idle
 from scripts.bench.results import Result
 
-COST_MAX = 3.0
 KEYS_MAX = 50_000
 """Of the list, of the changes that the watches have missed, and of the lock's past holders."""
 VALUE_BYTES = 1_000
@@ -36,32 +31,6 @@ REWRITES = 5
 LINE_KEYS = 5_000
 """Waiters that one DeleteRange removes."""
 LINE_READS = 200
-TIMEOUT_S = 300.0
-
-
-@dataclass(slots=True)
-class Member:
-    """A follower of one side, and the processes of its cluster."""
-
-    endpoint: str
-    identity: Path | None
-    channel: grpc.Channel
-    pids: Collection[int]
-    start: int = 0
-    """The revision from which watches resume."""
-
-    def call(self, method: str, request: Any) -> bytes:
-        unary: Any = self.channel.unary_unary(method)
-        return bytes(unary(request.SerializeToString(), timeout=TIMEOUT_S))
-
-    def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        return pb.RangeResponse.FromString(self.call(etcd.RANGE, request))
-
-    def revision(self) -> int:
-        return self.range(pb.RangeRequest(key=b"absent")).header.revision
-
-    async def put_all(self, keys: Iterable[bytes], value: bytes) -> None:
-        await fill.put_all(self.endpoint, self.identity, keys, value)
 
 
 async def aged_etcd(bench: Bench) -> list[Result]:
@@ -69,19 +38,31 @@ async def aged_etcd(bench: Bench) -> list[Result]:
     async with bench.another("aged-synod", bench.cluster.tls) as ours:
         with ExitStack() as stack:
 
-            def member(endpoint: str, identity: Path | None, pids: dict[str, int]) -> Member:
-                return Member(
-                    endpoint, identity, stack.enter_context(tls.channel(endpoint, identity)), pids.values()
-                )
+            def members(endpoints: list[str], identity: Path | None, pids: Collection[int]) -> list[Member]:
+                channels = [stack.enter_context(tls.channel(endpoint, identity)) for endpoint in endpoints]
+                return [
+                    Member(at, identity, channel, pids)
+                    for at, channel in zip(endpoints, channels, strict=True)
+                ]
 
-            members = [member(await ours.follower_endpoint(), ours.identity, ours.cluster.running())]
+            async def restart() -> None:
+                for step in (ours.cluster.stop, ours.cluster.start, ours.cluster.wait_ready):
+                    await trio.to_thread.run_sync(step)
+                for member in sides[0]:
+                    member.pids = ours.cluster.running().values()
+
+            sides = [members(ours.cluster.endpoints, ours.identity, ours.cluster.running().values())]
+            followers = [sides[0][ours.cluster.endpoints.index(await ours.follower_endpoint())]]
             if bench.etcd is not None:
                 peer = Etcd(bench.folder / "aged-etcd", has_tls=bench.identity is not None)
                 stack.callback(peer.stop)
                 await trio.to_thread.run_sync(peer.start)
-                leader = await trio.to_thread.run_sync(peer.leader)
-                members.append(member(peer.endpoints[leader - 1], peer.identity, peer.pids))
-            return await _measure(bench, members, keys)
+                sides.append(members(peer.endpoints, peer.identity, peer.pids.values()))
+                followers.append(sides[1][await trio.to_thread.run_sync(peer.leader) - 1])
+            return [
+                *await _measure(bench, followers, keys),
+                *await backlog_rows(sides, bench.deletions // 10, restart),
+            ]
 
 
 async def _measure(bench: Bench, members: list[Member], keys: int) -> list[Result]:
@@ -97,11 +78,7 @@ async def _measure(bench: Bench, members: list[Member], keys: int) -> list[Resul
         for member, rounds in list(zip(members, (result.ours, result.peer), strict=False)) * bench.rounds:
             if prepare is not None:
                 await prepare(member)
-            await idle(member.pids)
-            before = cpu_s(member.pids)
-            for _ in range(times):
-                await trio.to_thread.run_sync(load, member)
-            rounds.append((cpu_s(member.pids) - before) * 1000 / times)
+            rounds.append(await cpu_ms(member, partial(load, member), times))
         return result
 
     for member in members:
@@ -132,26 +109,6 @@ def _watched(number: int) -> bytes:
     return b"config/%d" % number
 
 
-def _watch(member: Member, creates: Iterable[pb.WatchCreateRequest], stack: ExitStack) -> Iterator[bytes]:
-    """Open a stream with these watches until ``stack`` ends; return the keys of their events."""
-    watch: Any = member.channel.stream_stream(
-        etcd.WATCH, pb.WatchRequest.SerializeToString, pb.WatchResponse.FromString
-    )
-    requests = queue.SimpleQueue[pb.WatchRequest | None]()
-    for create in creates:
-        requests.put(pb.WatchRequest(create_request=create))
-    responses = watch(iter(requests.get, None), timeout=TIMEOUT_S)
-    stack.callback(requests.put, None)
-    stack.callback(responses.cancel)
-
-    def keys() -> Iterator[bytes]:
-        while (response := next(responses, None)) is not None and not response.canceled:
-            yield from (event.kv.key for event in response.events)
-        raise RuntimeError(f"a watch at {member.endpoint} ended before its events: {response}")
-
-    return keys()
-
-
 def _resume(member: Member, streams: int) -> None:
     """Resume all watches, and wait until each has had its one event."""
     with ExitStack() as stack:
@@ -159,7 +116,7 @@ def _resume(member: Member, streams: int) -> None:
         for stream in range(streams):
             keys = set(map(_watched, range(stream, WATCHES, streams)))
             creates = [pb.WatchCreateRequest(key=key, start_revision=member.start) for key in sorted(keys)]
-            waiting.append((_watch(member, creates, stack), keys))
+            waiting.append((member.watch(creates, stack), keys))
         for changed, keys in waiting:
             while keys:
                 keys.discard(next(changed))
@@ -174,7 +131,7 @@ async def _rewrite(member: Member, keys: int) -> None:
 def _receive(member: Member, events: int) -> None:
     create = pb.WatchCreateRequest(key=b"list/", range_end=b"list0", start_revision=member.start)
     with ExitStack() as stack:
-        changed = _watch(member, [create], stack)
+        changed = member.watch([create], stack)
         for _ in range(events):
             next(changed)
 
@@ -197,7 +154,7 @@ async def _use_lock(member: Member, holders: int) -> None:
     line = pb.DeleteRangeRequest(key=b"lock/", range_end=b"lock0")
     for first in range(0, holders, LINE_KEYS):
         await member.put_all((b"lock/%x" % n for n in range(first, min(holders, first + LINE_KEYS))), b"")
-        await trio.to_thread.run_sync(member.call, "/etcdserverpb.KV/DeleteRange", line)
+        await trio.to_thread.run_sync(member.call, etcd.DELETE_RANGE, line)
     await member.put_all([b"lock/mine"], b"")
     compact = pb.CompactionRequest(revision=await trio.to_thread.run_sync(member.revision))
     await trio.to_thread.run_sync(member.call, "/etcdserverpb.KV/Compact", compact)

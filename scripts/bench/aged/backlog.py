@@ -1,0 +1,124 @@
+"""Rows of ``aged-etcd``: one reader catches up with a backlog that was written one offer at a time.
+
+That is the dearest backlog for Synod, since each change has a slot of its own. Our nodes are restarted before
+each row, and each serves one round, so nothing is cached. etcd has no such cache, and keeps running.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import ExitStack
+from typing import Any, NamedTuple
+
+import msgpack
+import trio
+
+from journal.offers import prefix_range
+from journal.rpc.etcd.keys import PREFIX
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.pb import journal_pb2
+from scripts.bench import etcd
+from scripts.bench.aged.member import COST_MAX, TIMEOUT_S, Member, cpu_ms
+from scripts.bench.results import Result
+
+OFFERS_MAX = 20_000
+SHORT_DIVISOR = 10
+"""The short backlog is the last 1/N of the long one."""
+GROUPS = 100
+"""The changes go to this many groups of keys in turn."""
+REWRITES = 5
+VALUE_BYTES = 256
+ALL, TENTH, HUNDREDTH = b"backlog/", b"backlog/9", b"backlog/99"
+
+
+class Reader(NamedTuple):
+    name: str
+    prefix: bytes
+    is_tail: bool = False
+    """Ours is a tail, and etcd's a watch."""
+    prev_kv: bool = False
+
+
+READERS = (
+    Reader("a watch", ALL),
+    Reader("a watch with prev_kv", ALL, prev_kv=True),
+    Reader("a tail", ALL, is_tail=True),
+    Reader("a watch of 10 %", TENTH),
+    Reader("a tail of 10 %", TENTH, is_tail=True),
+    Reader("a watch of 1 %", HUNDREDTH),
+    Reader("a tail of 1 %", HUNDREDTH, is_tail=True),
+)
+
+
+async def backlog_rows(
+    sides: list[list[Member]], offers: int, restart: Callable[[], Awaitable[None]]
+) -> list[Result]:
+    """``sides``: our members, then etcd's if it is measured. ``restart`` restarts ours."""
+    offers = max(min(offers, OFFERS_MAX) // GROUPS, 1) * GROUPS
+    short = max(offers // SHORT_DIVISOR // GROUPS, 1) * GROUPS
+    keys = [b"%b%02d/%06d" % (ALL, number % GROUPS, number) for number in range(offers)]
+    rewritten = keys[: max(offers // REWRITES // GROUPS, 1) * GROUPS]
+    puts = [pb.PutRequest(key=rewritten[n % len(rewritten)], value=bytes(VALUE_BYTES)) for n in range(offers)]
+    deletions = [pb.DeleteRangeRequest(key=key) for key in keys]
+    for member, *_ in sides:
+        await member.put_all(keys, bytes(VALUE_BYTES))
+        # With few keys, a narrow watch would find its changes in their records, and not read the log.
+        await member.put_all((b"%b/quiet/%06d" % (HUNDREDTH, number) for number in range(offers)), b"")
+    results = []
+    for what, method, requests in (("puts", etcd.PUT, puts), ("deletions", etcd.DELETE_RANGE, deletions)):
+        ends = [await trio.to_thread.run_sync(_write, members[0], method, requests) for members in sides]
+        for reader in READERS:
+            for count in sorted({short, offers}):
+                title = f"{reader.name} catches up with {count:,} lone {what}"
+                result = Result("aged-etcd", title, "ms CPU", COST_MAX, more_is_better=False, load="grpcio")
+                await restart()
+                for members, end, rounds in zip(sides, ends, (result.ours, result.peer), strict=False):
+                    wanted = reader if members is sides[0] else reader._replace(is_tail=False)
+                    rounds += [await _catch_up(member, wanted, end, count) for member in members]
+                results.append(result)
+    return results
+
+
+def _write(member: Member, method: str, requests: Iterable[Any]) -> int:
+    for request in requests:
+        member.call(method, request)
+    return member.revision()
+
+
+async def _catch_up(member: Member, reader: Reader, end: int, count: int) -> float:
+    """Return the CPU time for reading the last ``count`` revisions up to ``end``."""
+
+    def receive(count: int) -> None:
+        with ExitStack() as stack:
+            changed = (_tail if reader.is_tail else _watch)(member, reader, end - count, stack)
+            for _ in range(count // 10 ** (len(reader.prefix) - len(ALL)) or 1):
+                next(changed)
+
+    await trio.to_thread.run_sync(member.revision)
+    await trio.to_thread.run_sync(receive, 1)  # connects, and has the node import what it needs
+    return await cpu_ms(member, lambda: receive(count))
+
+
+def _watch(member: Member, reader: Reader, after: int, stack: ExitStack) -> Iterator[bytes]:
+    start, end = prefix_range(reader.prefix)
+    create = pb.WatchCreateRequest(
+        key=start,
+        range_end=end,
+        start_revision=after + 1,
+        prev_kv=reader.prev_kv,
+    )
+    return member.watch([create], stack)
+
+
+def _tail(member: Member, reader: Reader, after: int, stack: ExitStack) -> Iterator[bytes]:
+    tail: Any = member.channel.unary_stream(
+        "/synod.journal.v1.Journal/Tail",
+        journal_pb2.TailRequest.SerializeToString,
+        journal_pb2.TailMessage.FromString,
+    )
+    request = journal_pb2.TailRequest(after=after, prefixes=[PREFIX + reader.prefix], packed=True)
+    messages = tail(request, timeout=TIMEOUT_S)
+    stack.callback(messages.cancel)
+    for message in messages:
+        for *_, changes in msgpack.unpackb(message.packed) if message.packed else ():
+            yield from (key for key, _value, _lease in changes)
