@@ -5,54 +5,34 @@ can be repeated or interrupted, and holds just the leased keys in memory. Its wr
 (``Unfinished``), so that the next copy can tell them from those of a client.
 
 Leased keys come last, in the order of their creation, because that order decides who holds a lock. Their
-leases are renewed until the copy is verified.
+leases are renewed until the copy is verified (``etcd_leases``).
 """
 
 from __future__ import annotations
 
-import threading
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import cache
 from hashlib import sha256
 from itertools import groupby
-from math import inf
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgpack
 
-from journal.errors import JournalError
 from journal.offers import prefix_range
 from journal.rpc.client.etcd import EtcdClient, EtcdFailed
 from journal.rpc.pb import etcd_pb2 as pb
-
-T = TypeVar("T")
+from synod.admin.etcd_leases import CopyDiffers, CopyFailed, LeaseKeeper, SharedLeases
 
 BATCH_OPERATIONS, BATCH_BYTES = 128, 512 * 1024
 """The size of a Txn, within etcd's default limits."""
 ANNOUNCED_OPERATIONS, ANNOUNCED_BYTES = 4_096, 8 * 1024 * 1024
 """How much may be written after one announcement, plus one Txn."""
-CALLS_AT_ONCE: Final = 16
-RENEWALS_PER_TTL: Final = 3
-RENEWAL_CHECK_S: Final = 0.2
-CLOCK_SLACK_S: Final = 2
-"""For TTLs that are rounded to seconds, and for a copy that is repeated on another machine."""
-
-
-class CopyFailed(JournalError):
-    """The destination cannot be made equal to the source."""
-
-
-class CopyDiffers(CopyFailed):
-    """Another client has written to the destination."""
-
-    def __init__(self, destination: EtcdClient) -> None:
-        super().__init__(f"the copy differs from its source: a client is writing to {destination.name}")
+REVISIONS_SEARCHED: Final = 256
+"""How far an interrupted copy's last Txn is looked for, after the last one whose keys still exist."""
+_SUM_MODULUS: Final = 2**64
 
 
 class State(NamedTuple):
@@ -65,6 +45,7 @@ class State(NamedTuple):
 class Stage(IntEnum):
     UNLEASED_KEYS = 0
     GRANTS = 1
+    """Only earlier versions stored this one."""
     LEASED_KEYS = 2
 
 
@@ -79,16 +60,10 @@ class Unfinished(NamedTuple):
     done: bytes = b""
     """The ``_chain`` of the operations on keys without a lease, from ``began`` to ``revision``."""
     stage: int = Stage.UNLEASED_KEYS
-
-
-class SharedLeases(NamedTuple):
-    """The leases of the last copy. They got their whole TTL at ``destination`` between two Unix times. The
-    later one is infinite if that copy was interrupted while it renewed them."""
-
-    ids: Sequence[int] = ()
-    destination: str = ""
-    renewed_after_s: float = 0.0
-    renewed_before_s: float = 0.0
+    puts: int = 0
+    """``operations`` begins with so many puts, in the order in which they are written."""
+    leased: int | None = None
+    """The ``_sum`` at ``revision`` of the keys whose leases are kept alive, once the copy writes those."""
 
 
 class Copied(NamedTuple):
@@ -99,7 +74,7 @@ class Copied(NamedTuple):
     written: int
     deleted: int
     is_current: bool
-    """False if the source's range has changed since ``revision``."""
+    """False if the source's range has changed since ``revision``, or a lease that was copied has ended."""
     destination: State
     shared: SharedLeases
 
@@ -150,7 +125,8 @@ def has_only(server: EtcdClient, prefix: bytes, unfinished: Unfinished, shared: 
     """Like ``is_unchanged``, after an interrupted copy: any of its last operations may have taken effect."""
     own, span = set(unfinished.operations), bounds(prefix)
     now, began = header_of(server, prefix).revision, unfinished.began or unfinished.revision
-    own_leases = {0, *shared.ids} if unfinished.stage == Stage.LEASED_KEYS else {0}
+    kept = shared.ids if unfinished.leased is None else shared.kept()
+    own_leases = {0, *kept} if unfinished.stage == Stage.LEASED_KEYS else {0}
 
     def unleased(revision: int) -> Iterator[pb.KeyValue]:
         return (record for record in server.records(*span, revision) if not record.lease)
@@ -160,20 +136,51 @@ def has_only(server: EtcdClient, prefix: bytes, unfinished: Unfinished, shared: 
         since = unfinished.revision if record.lease in own_leases else began
         return record.mod_revision > since and _digest(_put(record)) not in own
 
-    if any(map(is_foreign, server.records(*span, now))):
-        return False
+    last = unfinished.revision
+    for record in server.records(*span, now):
+        if is_foreign(record):
+            return False
+        last = max(last, record.mod_revision)
     try:
         if _chain(b"", differences(unleased(unfinished.revision), unleased(began))) != unfinished.done:
             return False
+        if unfinished.leased is not None:
+            records = server.records(*span, unfinished.revision)
+            if unfinished.leased != _sum(_put(record) for record in records if record.lease in kept):
+                return False
         deleted = [record.key for record in _gone(server, prefix, unfinished.revision) if not record.lease]
         if unfinished.stage != Stage.GRANTS:  # a lease that expired may have been granted again
             since = began if unfinished.stage == Stage.UNLEASED_KEYS else unfinished.revision
             deleted += _released(server, prefix, since)
+        if unfinished.puts and not _has_all_written(server, prefix, unfinished, last):
+            return False
     except EtcdFailed as error:
         if "compacted" not in error.reason:
             raise
         return False  # a deletion cannot be ruled out
     return all(_digest(_delete(key)) in own for key in deleted)
+
+
+def _has_all_written(server: EtcdClient, prefix: bytes, unfinished: Unfinished, last: int) -> bool:
+    """Return whether no client has deleted a key that was put after the announcement. ``last`` is the
+    revision of the last such key that exists."""
+    now, count = header_of(server, prefix).revision, _count(server, prefix, last)
+    for revision in range(last + 1, min(now, last + REVISIONS_SEARCHED) + 1):
+        before, count = count, _count(server, prefix, revision)
+        last = revision if count > before else last
+    records = server.records(*bounds(prefix), last)
+    written = {
+        record.key: _digest(_put(record)) for record in records if record.mod_revision > unfinished.revision
+    }
+    gone = [record.key for record in _gone(server, prefix, last) if not record.lease]
+    return set(written.values()) == set(unfinished.operations[: len(written)]) and not any(
+        key in written for key in gone + _released(server, prefix, last)
+    )
+
+
+def _count(server: EtcdClient, prefix: bytes, revision: int = 0) -> int:
+    start, end = bounds(prefix)
+    return server.range(pb.RangeRequest(key=start, range_end=end, revision=revision, count_only=True)).count
 
 
 def _released(server: EtcdClient, prefix: bytes, revision: int) -> list[bytes]:
@@ -195,14 +202,19 @@ def _gone(server: EtcdClient, prefix: bytes, revision: int) -> Iterator[pb.KeyVa
             yield old
 
 
-def lease_conflict(
-    source: EtcdClient, destination: EtcdClient, prefix: bytes, copied_revision: int, shared: SharedLeases
-) -> str:
-    """Describe what a client of ``destination`` has done with a shared lease that a copy would undo, if any.
-
-    ``is_unchanged`` cannot see that, because leases that nobody renews expire there, with their keys. Only
-    the time tells an expiry from a revocation. ``copied_revision`` is the source's at the last copy.
-    """
+def missing_keys(
+    source: EtcdClient, destination: EtcdClient, prefix: bytes, copied_revision: int, earlier: State
+) -> dict[int, bytes]:
+    """Return a key for each lease that has lost one at ``destination`` since the last copy. ``is_unchanged``
+    ignores these, because leases that nobody renews expire there. ``copied_revision`` is the source's at that
+    copy, and ``earlier`` the destination's state."""
+    try:
+        gone = _gone(destination, prefix, earlier.revision)
+        return {record.lease: record.key for record in gone if record.lease}
+    except EtcdFailed as error:
+        if "compacted" not in error.reason:
+            raise
+    # The source still knows the keys that it has not changed since.
     start, end = bounds(prefix)
 
     def leased(server: EtcdClient) -> list[tuple[bytes, int, int]]:
@@ -210,40 +222,22 @@ def lease_conflict(
         return [(record.key, record.lease, record.mod_revision) for record in records if record.lease]
 
     present = {key for key, _lease, _mod in leased(destination)}
-    missing = {
-        lease: key for key, lease, mod in leased(source) if mod <= copied_revision and key not in present
-    }
-    statuses = _for_each(
-        lambda lease: (time.time(), destination.time_to_live(lease), time.time()), shared.ids
-    )
-    for lease, (began_s, status, ended_s) in list(statuses):
-        left_s, ttl_s = status.TTL, status.grantedTTL
-        if left_s > 0 and lease in missing:
-            return f"deleted the key {missing[lease][:200]!r}"
-        if shared.destination != destination.name:
-            continue  # the time of its last renewal there is unknown
-        if not ttl_s:
-            if ended_s + CLOCK_SLACK_S < shared.renewed_after_s + source.granted_s(lease):
-                return f"revoked the lease {lease:x}"
-        else:
-            renewed_s = began_s - (ttl_s - left_s)
-            if (
-                left_s > 0
-                and renewed_s > shared.renewed_before_s + CLOCK_SLACK_S
-                and not source.granted_s(lease)
-            ):
-                return f"renewed the lease {lease:x}, which has ended at {source.name}"
-    return ""
+    return {lease: key for key, lease, mod in leased(source) if mod <= copied_revision and key not in present}
 
 
-def differences(wanted: Iterator[pb.KeyValue], present: Iterator[pb.KeyValue]) -> Iterator[pb.RequestOp]:
-    """Yield the operations that turn ``present`` into ``wanted``, which has no leases. Both are sorted."""
+def differences(
+    wanted: Iterator[pb.KeyValue], present: Iterator[pb.KeyValue], replaced: dict[bytes, int] | None = None
+) -> Iterator[pb.RequestOp]:
+    """Yield the operations that turn ``present`` into ``wanted``, which has no leases. Both are sorted.
+    ``replaced`` gets the ``mod_revision`` of each key that is to be overwritten."""
     old = next(present, None)
     for new in wanted:
         while old is not None and old.key < new.key:
             yield _delete(old.key)
             old = next(present, None)
         if old is None or (old.key, old.value, old.lease) != (new.key, new.value, 0):
+            if replaced is not None and old is not None and old.key == new.key:
+                replaced[old.key] = old.mod_revision
             yield _put(new)
         if old is not None and old.key == new.key:
             old = next(present, None)
@@ -281,72 +275,122 @@ def copy(
     source: EtcdClient,
     destination: EtcdClient,
     prefix: bytes,
-    earlier: SharedLeases,
-    announce: Callable[[Unfinished, SharedLeases], None],
+    began: int,
+    leases: LeaseKeeper,
+    announce: Callable[[Unfinished], None],
     tell: Callable[[str], None],
 ) -> Copied:
-    """Make the keys under ``prefix`` at ``destination`` equal to those at ``source``, and verify that.
-    ``earlier`` is the last copy's. ``announce`` must store its arguments, and ``tell`` gets the progress.
-    Raises ``CopyFailed`` or ``EtcdFailed``."""
+    """Make the keys under ``prefix`` at ``destination`` equal to those at ``source``, and verify that. No
+    client's write after the destination's revision ``began`` is undone. ``announce`` must store its argument,
+    and ``tell`` gets the progress. Raises ``CopyFailed`` or ``EtcdFailed``."""
     start, end = bounds(prefix)
     revision, wanted = header_of(source, prefix).revision, _Contents()
-    began, done = header_of(destination, prefix).revision, b""
-    written = deleted = 0
-    shared = earlier
-
-    def present(at: int, *, is_leased: bool) -> Iterator[pb.KeyValue]:
-        return (record for record in destination.records(start, end, at) if bool(record.lease) == is_leased)
-
-    def enter(stage: Stage, operations: Iterable[pb.RequestOp] = ()) -> None:
-        now = header_of(destination, prefix).revision
-        announce(Unfinished(now, [*map(_digest, operations)], began, done, stage), shared)
-
-    def write(stage: Stage, batches: Iterable[list[pb.RequestOp]]) -> None:
-        nonlocal written, deleted, done
-        for group in _groups(batches):
-            enter(stage, operations := [operation for batch in group for operation in batch])
-            for batch in group:
-                _write(destination, batch, began)
-            if stage == Stage.UNLEASED_KEYS:
-                done = _chain(done, operations)
-            puts = sum(operation.HasField("request_put") for operation in operations)
-            written, deleted = written + puts, deleted + len(operations) - puts
-            tell(f"{written:,} keys written")
-
-    enter(Stage.UNLEASED_KEYS)
-    unleased = wanted.adding(source.records(start, end, revision))
-    write(Stage.UNLEASED_KEYS, _batches(differences(unleased, present(began, is_leased=False))))
-
-    leases = sorted({record.lease for record in wanted.leased}.union(() if prefix else source.leases()))
-    ttls = {lease: ttl_s for lease, ttl_s in _for_each(source.granted_s, leases) if ttl_s > 0}
-    wanted.leased = [record for record in wanted.leased if record.lease in ttls]  # the others have just ended
-    if earlier.ids and _released(destination, prefix, began):
-        raise CopyDiffers(destination)
-    shared = earlier._replace(renewed_before_s=inf)
-    enter(Stage.GRANTS)
-    with _granted(destination, ttls) as renewed_after_s:  # first, so that no key expires once it is in place
-        shared = SharedLeases(sorted({*earlier.ids, *ttls}), destination.name, renewed_after_s, inf)
-        enter(Stage.LEASED_KEYS)
-        granted_at = header_of(destination, prefix).revision
-        held = {record.key: _detached(record) for record in present(granted_at, is_leased=True)}
-        if any(record.mod_revision > began for record in held.values()):
-            raise CopyDiffers(destination)
-        write(Stage.LEASED_KEYS, leased_differences(wanted.leased, held))
-        deleted -= sum(record.key in held for record in _out_of_line(wanted.leased, held))  # they came back
-        for lease in sorted(set(earlier.ids) - ttls.keys()):  # keys with another prefix keep a lease
-            if not source.granted_s(lease) and not destination.time_to_live(lease, keys=True).keys:
-                destination.revoke(lease)
+    writer = _Writer(destination, prefix, began, leases, announce, tell)
+    announce(Unfinished(began))
+    with leases.keeping():
+        writer.write_unleased(wanted.adding(source.records(start, end, revision)))
+        ids = {record.lease for record in wanted.leased}.union(() if prefix else source.leases())
+        ttls = leases.granted_at_source(sorted(ids))
+        wanted.leased = [record for record in wanted.leased if record.lease in ttls]  # the others just ended
+        writer.write_leased(wanted.leased, ttls)
+        leases.revoke_ended(ttls)
         tell("verifying")
         verified, actual = header_of(destination, prefix).revision, _Contents()
         for _record in actual.adding(destination.records(start, end, verified)):
             pass
         if actual.comparable() != wanted.comparable():
+            leases.check()  # an expiry is no client's doing
             raise CopyDiffers(destination)
-        is_current = is_unchanged(source, prefix, State(revision, wanted.unleased_keys))
-        renewed_after_s = time.time()
-    shared = SharedLeases([*ttls], destination.name, renewed_after_s, time.time())
-    keys, state = wanted.unleased_keys + len(wanted.leased), State(verified, wanted.unleased_keys)
-    return Copied(revision, keys, len(ttls), written, deleted, is_current, state, shared)
+        keys = wanted.unleased_keys + len(wanted.leased)
+        is_current = (
+            is_unchanged(source, prefix, State(revision, wanted.unleased_keys))
+            and _count(source, prefix) == keys
+            and (bool(prefix) or set(source.leases()) == ttls.keys())
+        )
+        leases.renew_all()
+    state, shared = State(verified, wanted.unleased_keys), leases.shared(ttls)
+    return Copied(revision, keys, len(ttls), writer.written, writer.deleted, is_current, state, shared)
+
+
+@dataclass
+class _Writer:
+    """Announces and writes the differences. The first fields are arguments of ``copy``."""
+
+    destination: EtcdClient
+    prefix: bytes
+    began: int
+    leases: LeaseKeeper
+    announce: Callable[[Unfinished], None]
+    tell: Callable[[str], None]
+    written: int = 0
+    deleted: int = 0
+    done: bytes = b""
+    replaced: dict[bytes, int] = field(default_factory=dict)
+    """The ``mod_revision`` of the keys that may be overwritten."""
+
+    def write_unleased(self, wanted: Iterator[pb.KeyValue]) -> None:
+        kept = self.leases.kept()
+
+        def present() -> Iterator[pb.KeyValue]:
+            for record in self._records(self.began):
+                if not record.lease:
+                    yield record
+                elif record.lease in kept:  # the source may have it without a lease
+                    self.replaced[record.key] = record.mod_revision
+
+        for group in _groups(_batches(differences(wanted, present(), self.replaced))):
+            self.done = _chain(self.done, self._write(group, Stage.UNLEASED_KEYS, None))
+
+    def write_leased(self, wanted: Sequence[pb.KeyValue], ttls: Mapping[int, int]) -> None:
+        absent = self.leases.adopt(ttls)
+        now = header_of(self.destination, self.prefix).revision
+        held = {record.key: _detached(record) for record in self._records(now) if record.lease}
+        # Before the grants, after which a key that expired would look as if a client had deleted it.
+        if any(record.mod_revision > self.began for record in held.values()) or _released(
+            self.destination, self.prefix, self.began
+        ):
+            raise CopyDiffers(self.destination)
+        kept = self.leases.kept()
+        in_place = {key: _sum([_put(record)]) for key, record in held.items() if record.lease in kept}
+        total = sum(in_place.values()) % _SUM_MODULUS
+        self.announce(Unfinished(now, (), self.began, self.done, Stage.LEASED_KEYS, 0, total))
+        self.leases.grant(absent)
+
+        moved = {record.key for record in _out_of_line(wanted, held)}
+        self.replaced = {new.key: held[new.key].mod_revision for new in wanted if new.key not in moved}
+        for group in _groups(leased_differences(wanted, held)):
+            for operation in self._write(group, Stage.LEASED_KEYS, total):
+                key, new = _key_of(operation), _sum([operation] if _is_put(operation) else [])
+                total, in_place[key] = (total - in_place.get(key, 0) + new) % _SUM_MODULUS, new
+        self.deleted -= len(moved.intersection(held))  # they came back
+
+    def _records(self, revision: int) -> Iterator[pb.KeyValue]:
+        return self.destination.records(*bounds(self.prefix), revision)
+
+    def _write(self, group: list[list[pb.RequestOp]], stage: Stage, leased: int | None) -> list[pb.RequestOp]:
+        """Announce and write ``group``; return its operations."""
+        operations = [operation for batch in group for operation in batch]
+        digests = [*map(_digest, sorted(operations, key=_is_put, reverse=True))]
+        puts, now = sum(map(_is_put, operations)), header_of(self.destination, self.prefix).revision
+        self.leases.check(may_expire=stage == Stage.UNLEASED_KEYS)
+        self.announce(Unfinished(now, digests, self.began, self.done, stage, puts, leased))
+        # Puts and deletions go apart, so that ``_has_all_written`` sees each new key in the count of keys.
+        parts = ([each for each in batch if _is_put(each) == put] for batch in group for put in (False, True))
+        for batch in filter(None, parts):
+            try:
+                _write(self.destination, batch, [self._untouched(_key_of(operation)) for operation in batch])
+            except CopyDiffers:
+                self.leases.check()  # an expiry is no client's doing
+                raise
+        self.written, self.deleted = self.written + puts, self.deleted + len(operations) - puts
+        self.tell(f"{self.written:,} keys written")
+        return operations
+
+    def _untouched(self, key: bytes) -> pb.Compare:
+        """Return the condition that no client has put ``key``, or deleted what the copy would overwrite."""
+        if old := self.replaced.pop(key, 0):
+            return pb.Compare(key=key, target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=old)
+        return pb.Compare(key=key, target=pb.Compare.MOD, result=pb.Compare.LESS, mod_revision=self.began + 1)
 
 
 def _put(record: pb.KeyValue) -> pb.RequestOp:
@@ -360,12 +404,6 @@ def _delete(key: bytes) -> pb.RequestOp:
 def _detached(record: pb.KeyValue) -> pb.KeyValue:
     """Return a copy, which does not keep the record's whole page in memory."""
     return pb.KeyValue.FromString(record.SerializeToString())
-
-
-def _for_each(call: Callable[[int], T], leases: Sequence[int]) -> Iterator[tuple[int, T]]:
-    """Yield each lease with the result of ``call``. etcd has no call for many, so several run at once."""
-    with ThreadPoolExecutor(CALLS_AT_ONCE) as pool:
-        yield from zip(leases, pool.map(call, leases), strict=True)
 
 
 def _batches(operations: Iterable[pb.RequestOp]) -> Iterator[list[pb.RequestOp]]:
@@ -408,17 +446,22 @@ def _chain(earlier: bytes, operations: Iterable[pb.RequestOp]) -> bytes:
     return earlier
 
 
+def _sum(operations: Iterable[pb.RequestOp]) -> int:
+    """Return a digest of ``operations`` in any order, from which that of one can be subtracted."""
+    return sum(int.from_bytes(_digest(operation), "big") for operation in operations) % _SUM_MODULUS
+
+
+def _is_put(operation: pb.RequestOp) -> bool:
+    return operation.HasField("request_put")
+
+
 def _key_of(operation: pb.RequestOp) -> bytes:
     return operation.request_put.key or operation.request_delete_range.key
 
 
-def _write(destination: EtcdClient, batch: list[pb.RequestOp], began: int) -> None:
-    """Write ``batch``, unless a client has put one of its keys after revision ``began``. If it is refused,
-    write its operations one by one, to name the key at fault."""
-    untouched = [
-        pb.Compare(key=key, target=pb.Compare.MOD, result=pb.Compare.LESS, mod_revision=began + 1)
-        for key in map(_key_of, batch)
-    ]
+def _write(destination: EtcdClient, batch: list[pb.RequestOp], untouched: list[pb.Compare]) -> None:
+    """Write ``batch`` if the condition for each of its operations holds. If it is refused, write them one by
+    one, to name the key at fault."""
     try:
         if not destination.write(batch, untouched) and not _is_applied(destination, batch):
             raise CopyDiffers(destination)
@@ -428,8 +471,8 @@ def _write(destination: EtcdClient, batch: list[pb.RequestOp], began: int) -> No
         if len(batch) == 1:
             key = _key_of(batch[0])
             raise CopyFailed(f"{destination.name} refuses the key {key[:200]!r}: {error.reason}") from None
-        for operation in batch:
-            _write(destination, [operation], began)
+        for operation, condition in zip(batch, untouched, strict=True):
+            _write(destination, [operation], [condition])
 
 
 def _is_applied(destination: EtcdClient, batch: list[pb.RequestOp]) -> bool:
@@ -439,44 +482,3 @@ def _is_applied(destination: EtcdClient, batch: list[pb.RequestOp]) -> bool:
         if _digest(_put(records[0]) if records else _delete(key)) != _digest(operation):
             return False
     return True
-
-
-@contextmanager
-def _granted(destination: EtcdClient, ttls: dict[int, int]) -> Iterator[float]:
-    """Grant the leases of ``ttls``, and keep them alive. Each has had its whole TTL left after the Unix time
-    that is yielded, and has it again on exit."""
-    due: dict[int, float] = {}
-    stop = threading.Event()
-
-    def renew() -> None:
-        while not stop.wait(RENEWAL_CHECK_S):
-            now = time.monotonic()
-            if leases := [lease for lease, due_at in due.copy().items() if due_at <= now]:
-                with suppress(EtcdFailed):  # it is tried again; a lease that ends is noticed below
-                    destination.renew(leases)
-                    due.update({lease: now + ttls[lease] / RENEWALS_PER_TTL for lease in leases})
-
-    def grant(lease: int) -> None:
-        ttl_s, status = ttls[lease], destination.time_to_live(lease)
-        if status.grantedTTL not in (0, ttl_s):
-            raise CopyFailed(f"{destination.name} has another lease with the id {lease:x}")
-        left_s = status.TTL
-        if 2 * left_s <= ttl_s and (left_s := destination.grant(lease, ttl_s)) < ttl_s:
-            raise CopyFailed(f"lease {lease:x} lasts {left_s} s at {destination.name}, not {ttl_s} s")
-        due[lease] = time.monotonic() + left_s / RENEWALS_PER_TTL
-
-    def renew_all() -> None:
-        if not all(destination.renew(ttls)):
-            raise CopyFailed(f"a lease has ended at {destination.name} during the copy")
-
-    renewer = threading.Thread(target=renew, daemon=True)
-    renewer.start()
-    try:
-        list(_for_each(grant, [*ttls]))
-        granted_s = time.time()
-        renew_all()
-        yield granted_s
-        renew_all()
-    finally:
-        stop.set()
-        renewer.join()

@@ -14,6 +14,7 @@ from journal.offers import Delete, Offer, Put
 from journal.once import cluster_metadata
 from journal.rpc.client.etcd import EtcdClient, EtcdFailed, etcd_channel, node_channel
 from synod.admin import etcd_copy
+from synod.admin.etcd_leases import CopyDiffers, LeaseKeeper, SharedLeases
 from synod.cli.common import Target, once, read_input, target_options
 from synod.cli.failures import CommandFailed, misuse, rejected, unavailable
 from synod.cli.options import FILE, examples, key_bytes, option, parse_address
@@ -23,6 +24,8 @@ MARKS = b"synod/etcd/copied/"
 """For each cluster of etcd, side and prefix: its ``etcd_copy.State`` at the last copy. The destination's is
 empty during a copy, and after one that was interrupted. With ``leases`` for a side: ``SharedLeases``; with
 ``unfinished``: ``Unfinished``."""
+DISTURBED = b"0 -1"
+"""The ``State`` of a destination that a client wrote to during a copy. Not even an empty range matches it."""
 PASSWORD_VARIABLE = "ETCDCTL_PASSWORD"
 PREFIX_BYTES_MAX = 1_024
 
@@ -109,20 +112,24 @@ def _copy(
         if not isinstance(verdict := journal.offer(Offer(mutations, label="copy-etcd")), int):
             raise verdict if isinstance(verdict, JournalError) else rejected(f"{mark!r}: {verdict}")
 
-    def announce(unfinished: etcd_copy.Unfinished, leases: etcd_copy.SharedLeases) -> None:
+    def store(shared: SharedLeases) -> None:
+        note(Put(leases_mark, msgpack.packb(shared)))
+
+    def announce(unfinished: etcd_copy.Unfinished) -> None:
         mutations: list[Put | Delete] = [Put(mark, b""), Put(unfinished_mark, msgpack.packb(unfinished))]
-        if not unfinished.operations:  # a stage begins
-            mutations.append(Put(leases_mark, msgpack.packb(leases)))
         if is_source_unfinished:  # this copy replaces that one
             mutations.append(Delete(source_mark))
         note(*mutations)
 
     source_record, record, leases_record, unfinished_record = journal.get_many(marks).records
-    shared = etcd_copy.SharedLeases(*msgpack.unpackb(leases_record.value) if leases_record else ())
+    shared = SharedLeases(*msgpack.unpackb(leases_record.value) if leases_record else ())
+    leases = LeaseKeeper(source, destination, shared, store)
+    began = etcd_copy.header_of(destination, prefix).revision  # first, or a write during the checks is missed
     is_source_unfinished = source_record is not None and not source_record.value
     if not replace and is_source_unfinished:
         raise rejected(f"the last copy to {source.name} did not finish", "Repeat that, or give --replace.")
     copied_revision = int(source_record.value.split()[0]) if source_record and source_record.value else 0
+    missing: dict[int, bytes] = {}
     if not replace and record is not None and not record.value:
         last = etcd_copy.Unfinished(*msgpack.unpackb(unfinished_record.value) if unfinished_record else ())
         if not etcd_copy.has_only(destination, prefix, last, shared):
@@ -130,7 +137,6 @@ def _copy(
                 f"{destination.name} has been written to, or compacted, since the last copy was interrupted",
                 "With --replace, the copy overwrites or deletes every key that differs.",
             )
-        copied_revision = 0  # the interrupted copy may itself have deleted leased keys
     elif not replace:
         earlier = etcd_copy.State(*map(int, record.value.split())) if record else etcd_copy.State(0, 0)
         if not etcd_copy.is_unchanged(destination, prefix, earlier):
@@ -139,20 +145,18 @@ def _copy(
                 f"{destination.name} {what} with this --prefix",
                 "Check --prefix. With --replace, the copy overwrites or deletes every key that differs.",
             )
-    if (
-        record
-        and not replace
-        and (what := etcd_copy.lease_conflict(source, destination, prefix, copied_revision, shared))
-    ):
+        if record:
+            missing = etcd_copy.missing_keys(source, destination, prefix, copied_revision, earlier)
+    if record and not replace and (what := leases.conflict(missing)):
         raise rejected(
             f"since the last copy, a client of {destination.name} has {what}",
             "With --replace, the copy undoes that.",
         )
     with progress(f"copying from {source.name} to {destination.name}", quiet=target.as_json) as tell:
         try:
-            copied = etcd_copy.copy(source, destination, prefix, shared, announce, tell)
-        except etcd_copy.CopyDiffers:
-            note(Delete(mark), Delete(unfinished_mark))
+            copied = etcd_copy.copy(source, destination, prefix, began, leases, announce, tell)
+        except CopyDiffers:
+            note(Put(mark, DISTURBED), Delete(unfinished_mark))
             raise
         except KeyboardInterrupt:
             warn("The copy is incomplete. Run the command again to finish it.")

@@ -5,17 +5,18 @@ from __future__ import annotations
 import random
 import subprocess
 import time
-from contextlib import closing
+from contextlib import closing, contextmanager
 from types import SimpleNamespace
 
 import grpc
+import msgpack
 import pytest
 
 from journal.rpc.client.etcd import EtcdClient, EtcdFailed, etcd_channel
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.credentials import OWN, TRUSTED
 from scripts.bench.tls import self_signed
-from synod.admin import etcd_copy
+from synod.admin import etcd_copy, etcd_leases
 from synod.local import LocalCluster
 from tests.support.journal.etcd import Client, txn
 from tests.support.journal.real_etcd import running_etcd
@@ -121,8 +122,8 @@ def leased(sides):
 
 
 def pass_time(monkeypatch, seconds):
-    clock = SimpleNamespace(time=lambda: time.time() + seconds, monotonic=time.monotonic)
-    monkeypatch.setattr(etcd_copy, "time", clock)
+    clock = SimpleNamespace(time=lambda: time.time() + seconds, monotonic=lambda: time.monotonic() + seconds)
+    monkeypatch.setattr(etcd_leases, "time", clock)
 
 
 @pytest.mark.parametrize(
@@ -262,11 +263,33 @@ def test_interrupted_copy_goes_on_unless_a_client_has_written_since(sides, monke
     if meanwhile:
         node(meanwhile)
     before = contents(node)
-    assert copy().code == (2 if meanwhile else 0) and contents(node) == before
+    assert copy().code == (2 if meanwhile else 0)
+    assert contents(node) == (before if meanwhile else contents(etcd))
 
 
-def interrupt(copy, monkeypatch, *, after_writes, meanwhile=lambda: None):
-    """Run a copy that announces each Txn by itself. ``meanwhile`` is called after the first."""
+def fail():
+    raise EtcdFailed("Synod", grpc.StatusCode.UNAVAILABLE, "gone")
+
+
+@contextmanager
+def after(monkeypatch, owner, name, action):
+    """Call ``action`` after the first call of a function."""
+    function, actions = getattr(owner, name), [action]
+
+    def disturbed(*arguments):
+        result = function(*arguments)
+        if actions:
+            actions.pop()()
+        return result
+
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, name, disturbed)
+        yield
+    assert not actions
+
+
+def interrupt(copy, monkeypatch, *, after_writes, meanwhile=lambda: None, announced=1):
+    """Run a copy that writes one key in each Txn. ``meanwhile`` is called after the first."""
     write, writes = EtcdClient.write, []
 
     def disturbed(self, *arguments):
@@ -280,7 +303,7 @@ def interrupt(copy, monkeypatch, *, after_writes, meanwhile=lambda: None):
 
     with monkeypatch.context() as patch:
         patch.setattr(etcd_copy, "BATCH_OPERATIONS", 1)
-        patch.setattr(etcd_copy, "ANNOUNCED_OPERATIONS", 1)
+        patch.setattr(etcd_copy, "ANNOUNCED_OPERATIONS", announced)
         patch.setattr(EtcdClient, "write", disturbed)
         return copy().code
 
@@ -371,17 +394,221 @@ def test_lease_that_an_interrupted_copy_granted_stays_revoked(sides, monkeypatch
 
 def test_key_that_expired_before_an_interrupted_grant_comes_back(leased, monkeypatch):
     copy, etcd, node = leased
-    granted = etcd_copy._granted
-
-    def expired_and_interrupted(destination, ttls):
-        node(pb.LeaseRevokeRequest(ID=1))
-        with granted(destination, ttls):
-            raise EtcdFailed(destination.name, grpc.StatusCode.UNAVAILABLE, "gone")
-
-    with monkeypatch.context() as patch:
-        patch.setattr(etcd_copy, "_granted", expired_and_interrupted)
+    node(pb.LeaseRevokeRequest(ID=1))
+    pass_time(monkeypatch, 600)
+    with after(monkeypatch, EtcdClient, "grant", fail):
         assert copy().code == 3
     assert copy().code == 0 and contents(node) == contents(etcd)
+
+
+RELEASES = [pb.DeleteRangeRequest(key=b"lock"), pb.LeaseRevokeRequest(ID=1)]
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_lock_released_during_a_long_copy_does_not_come_back(leased, monkeypatch, release):
+    copy, etcd, node = leased
+    etcd.put(b"a")
+
+    def meanwhile():
+        node(release)
+        node(pb.DeleteRangeRequest(key=b"a"))  # an empty destination is no fresh one
+
+    with after(monkeypatch, EtcdClient, "write", meanwhile):
+        assert copy().code == 1 and not contents(node)
+    pass_time(monkeypatch, 600)
+    assert copy().code == 2 and not contents(node)
+    assert copy("--replace").code == 0 and contents(node) == contents(etcd)
+
+
+def test_lease_that_would_have_expired_during_the_copy_is_kept_alive(leased, monkeypatch):
+    copy, etcd, _node = leased
+    etcd.put(b"a")
+    calls, renew = [], EtcdClient.renew
+    monkeypatch.setattr(EtcdClient, "renew", lambda self, ids: calls.append(ids) or renew(self, ids))
+    with after(monkeypatch, EtcdClient, "write", lambda: calls.append("write")):
+        assert copy().code == 0 and calls[:2] == [[1, 2], "write"]
+
+
+@pytest.mark.parametrize("is_leased", [False, True])
+def test_lease_that_expires_while_the_copy_stalls_comes_back(leased, monkeypatch, is_leased):
+    copy, etcd, node = leased
+    for key in (b"a", b"b", b"c"):
+        etcd.put(key, lease=2 * is_leased)
+
+    def stall():
+        node(pb.LeaseRevokeRequest(ID=1))
+        pass_time(monkeypatch, 601)
+
+    assert interrupt(copy, monkeypatch, after_writes=0, meanwhile=stall) == is_leased
+    assert copy().code == 0 and contents(node) == contents(etcd)
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_lock_released_during_the_grants_does_not_come_back(leased, monkeypatch, is_interrupted):
+    copy, etcd, node = leased
+    etcd(pb.LeaseGrantRequest(ID=3, TTL=600))
+    with after(monkeypatch, EtcdClient, "grant", lambda: node(RELEASES[0]) and is_interrupted and fail()):
+        assert copy().code == (3 if is_interrupted else 1)
+    assert copy().code == 2 and not contents(node)
+
+
+@pytest.mark.parametrize("change", [*RELEASES, pb.LeaseRevokeRequest(ID=2)])
+def test_lock_released_at_the_source_during_the_copy_is_reported(leased, monkeypatch, change):
+    copy, etcd, _node = leased
+    etcd.put(b"a", lease=1)
+    with after(monkeypatch, EtcdClient, "write", lambda: etcd(change)):
+        assert "etcd has changed since" in copy().err
+    assert copy("--json").json["is_current"]
+
+
+@pytest.mark.parametrize("write", [pb.PutRequest(key=b"new"), *RELEASES])
+def test_write_between_the_checks_and_the_copy_is_kept(leased, monkeypatch, write):
+    copy, _etcd, node = leased
+    seen = []
+    with after(
+        monkeypatch, etcd_leases.LeaseKeeper, "conflict", lambda: node(write) and seen.extend(contents(node))
+    ):
+        assert copy().code == 1 and contents(node) == seen
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_released_lock_is_noticed_after_a_compaction_or_a_change_at_the_source(leased, is_compacted):
+    copy, etcd, node = leased
+    revision = node(RELEASES[0]).header.revision
+    if is_compacted:
+        node(pb.CompactionRequest(revision=revision))
+    else:
+        etcd.put(b"lock", b"proclaimed", lease=1)
+    assert "deleted the key b'lock'" in copy().err
+
+
+@pytest.mark.parametrize("leases", [(0, 0), (1, 1), (1, 0)])
+def test_key_deleted_before_the_copy_overwrites_it_does_not_come_back(leased, monkeypatch, leases):
+    copy, etcd, node = leased
+    for value, lease in zip((b"old", b"new"), leases, strict=True):
+        assert copy().code == 0
+        for key in (b"a", b"b"):
+            etcd.put(key, value, lease=lease)
+    code = interrupt(
+        copy, monkeypatch, after_writes=0, meanwhile=lambda: node(pb.DeleteRangeRequest(key=b"b"))
+    )
+    assert code == 1 and b"b" not in node.items()
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        pb.PutRequest(key=b"a", value=b"new", lease=2),
+        pb.PutRequest(key=b"taken", lease=1),
+        pb.DeleteRangeRequest(key=b"a"),
+        pb.DeleteRangeRequest(key=b"lock"),
+    ],
+)
+def test_write_under_a_copied_lease_long_before_the_interruption_is_kept(leased, monkeypatch, write):
+    copy, etcd, node = leased
+    for key in (b"a", b"b", b"c", b"d"):
+        etcd.put(key, lease=2)
+    assert interrupt(copy, monkeypatch, after_writes=3, meanwhile=lambda: node(write)) == 3
+    before = contents(node)
+    assert copy().code == 2 and contents(node) == before
+
+
+@pytest.mark.parametrize("lease", [0, 1])
+@pytest.mark.parametrize(("key", "is_early"), [(b"a", True), (b"a", False), (b"b", False)])
+def test_deleted_key_of_the_last_announcement_does_not_come_back(leased, monkeypatch, lease, key, is_early):
+    copy, etcd, node = leased
+    for each in (b"a", b"b", b"c"):
+        etcd.put(each, lease=lease)
+    delete = pb.DeleteRangeRequest(key=key)
+    code = interrupt(
+        copy, monkeypatch, after_writes=2, meanwhile=lambda: is_early and node(delete), announced=10
+    )
+    node(delete)
+    assert (code, copy().code) == (3, 2) and key not in node.items()
+
+
+def test_deleted_key_that_was_written_beside_a_deletion_does_not_come_back(sides, monkeypatch):
+    copy, etcd, node = sides
+    etcd.put(b"a")
+    assert copy().code == 0
+    etcd(txn(success=[pb.DeleteRangeRequest(key=b"a"), pb.PutRequest(key=b"b")]))
+    with after(monkeypatch, etcd_copy._Writer, "write_unleased", fail):
+        assert copy().code == 3
+    node(pb.DeleteRangeRequest(key=b"b"))
+    assert copy().code == 2 and not contents(node)
+
+
+def test_keys_that_expired_after_an_interrupted_copy_come_back(leased, monkeypatch):
+    copy, etcd, node = leased
+    for key, lease in ((b"a", 1), (b"b", 2), (b"c", 1), (b"d", 2)):
+        etcd.put(key, lease=lease)
+    assert interrupt(copy, monkeypatch, after_writes=3, announced=10) == 3
+    node(pb.LeaseRevokeRequest(ID=1))
+    pass_time(monkeypatch, 600)
+    assert copy().code == 0 and contents(node) == contents(etcd)
+
+
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_lock_renewed_after_an_interruption_among_the_leased_keys_is_kept(leased, monkeypatch, is_renewed):
+    copy, etcd, node = leased
+    etcd.put(b"a", lease=2)
+    assert interrupt(copy, monkeypatch, after_writes=1) == 3
+    etcd(pb.LeaseRevokeRequest(ID=1))
+    pass_time(monkeypatch, 300 * is_renewed)  # and the lease still has its whole TTL
+    assert copy().code == 2 * is_renewed and (b"lock" in node.items()) == is_renewed
+
+
+def test_lease_revoked_after_a_copy_that_outlasted_its_ttl_stays_revoked(leased, monkeypatch):
+    copy, etcd, node = leased
+    for key in (b"a", b"b", b"c"):
+        etcd.put(key, lease=2)
+    assert interrupt(copy, monkeypatch, after_writes=2, meanwhile=lambda: pass_time(monkeypatch, 900)) == 3
+    node(RELEASES[1])
+    assert "revoked the lease 1" in copy().err
+
+
+def test_late_renewal_by_an_interrupted_copy_is_not_taken_for_a_clients(leased, monkeypatch):
+    copy, etcd, node = leased
+    etcd.put(b"a", lease=2)
+    renew = EtcdClient.renew
+    with monkeypatch.context() as patch:
+
+        def meanwhile():
+            patch.setattr(EtcdClient, "renew", lambda *given: renew(*given) and fail())
+            pass_time(monkeypatch, 300)
+
+        assert interrupt(copy, patch, after_writes=0, meanwhile=meanwhile) == 3
+    etcd(pb.LeaseRevokeRequest(ID=1))
+    assert copy().code == 0 and contents(node) == contents(etcd)
+
+
+def test_lock_renewed_during_the_copy_outlives_its_original(leased, monkeypatch):
+    copy, etcd, node = leased
+    etcd.put(b"a")
+    etcd(pb.LeaseRevokeRequest(ID=1))
+    with after(monkeypatch, EtcdClient, "write", lambda: pass_time(monkeypatch, 300)):
+        assert copy().code == 1 and b"lock" in node.items()
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_marks_of_the_last_version_are_read(leased, monkeypatch, is_revoked):
+    copy, etcd, node = leased
+    for key in (b"a", b"b", b"c"):
+        etcd.put(key, lease=2)
+
+    def packed_as_before(mark):
+        if isinstance(mark, etcd_leases.SharedLeases):
+            return msgpack.packb([*mark[:2], time.time(), float("inf")])
+        return msgpack.packb(mark[:5])
+
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            "synod.cli.copy_etcd.msgpack", SimpleNamespace(packb=packed_as_before, unpackb=msgpack.unpackb)
+        )
+        assert interrupt(copy, monkeypatch, after_writes=2) == 3
+    if is_revoked:
+        node(pb.LeaseRevokeRequest(ID=1))
+    assert copy().code == 2 * is_revoked
 
 
 def test_write_that_is_sent_twice_is_not_taken_for_a_clients(leased, monkeypatch):
@@ -417,13 +644,11 @@ def test_refused_key_is_named_and_the_copy_goes_on_without_it(sides):
 def test_leases_are_renewed_while_the_copy_goes_on(sides, monkeypatch):
     copy, etcd, _node = sides
     etcd(pb.LeaseGrantRequest(ID=1, TTL=600))
-    renewals, renew, is_unchanged = [], EtcdClient.renew, etcd_copy.is_unchanged
-    monkeypatch.setattr(etcd_copy, "RENEWALS_PER_TTL", 10**6)
+    renewals, renew = [], EtcdClient.renew
+    monkeypatch.setattr(etcd_leases, "RENEWALS_PER_TTL", 10**6)
     monkeypatch.setattr(EtcdClient, "renew", lambda self, ids: renewals.append(ids) or renew(self, ids))
-    monkeypatch.setattr(
-        etcd_copy, "is_unchanged", lambda *given: until(lambda: [1] in renewals) and is_unchanged(*given)
-    )
-    assert copy("--replace").code == 0 and [1] in renewals
+    with after(monkeypatch, etcd_copy, "is_unchanged", lambda: renewals.clear() or until(lambda: renewals)):
+        assert copy("--replace").code == 0
 
 
 def test_member_that_is_down_is_passed_over_and_bad_addresses_are_refused(sides, servers, tmp_path):
