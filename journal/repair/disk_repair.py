@@ -8,6 +8,7 @@ by ``Scrub``, which slowly rereads everything. The response depends on the recor
 * A key space record: the whole key space is distrusted. ``failure`` stops the node, which restarts and
   rebuilds the key space from its log (``rebuild``) or fetches a snapshot.
 * A record of the index of live keys: the index is discarded, and rebuilt in the background.
+* A summary of the log: it is deleted, since readers can do without it.
 * The node's identity, or both records of an accepted value: the node stops and must be replaced.
 """
 

@@ -136,25 +136,29 @@ class OlderVersions:
         whole = self._reader.iterate(number_key(HISTORY, first), number_key(HISTORY, last + 1))
         return heads_in(chain(pages, whole), bytes_max)
 
-    def superseded_by(self, puts: Iterable[tuple[bytes, int]]) -> Heads:
+    def superseded_by(self, puts: Iterable[tuple[bytes, int]], bytes_max: int) -> Heads | None:
         """Like ``between``, for a few ``puts`` in small slots: each a key and the revision that wrote it."""
+        records: dict[bytes, bytes | None] = {}
         heads: Heads = {}
-        for put in puts:
-            key, revision = put
-            # If the put is its slot's last revision, this finds the page without a search for the slot.
-            if put not in heads and not self._add_heads(number_key(ENDED, revision), heads):
-                last = self._place_of(Revision(revision))[1]
-                if last != revision:
-                    self._add_heads(number_key(ENDED, last), heads)
-            if put not in heads:
-                self._add_heads(number_key(HISTORY, revision) + key, heads)
-        return heads
 
-    def _add_heads(self, stored_key: bytes, heads: Heads) -> bool:
-        raw = self._reader.get(stored_key)
-        if raw is not None:
-            heads.update(heads_in([(stored_key, raw)], RECORD_BYTES + len(raw)) or {})
-        return raw is not None
+        def read(stored_key: bytes) -> bool:
+            nonlocal bytes_max
+            if stored_key not in records:
+                records[stored_key] = raw = self._reader.get(stored_key)
+                if raw is not None:
+                    heads.update(heads_in([(stored_key, raw)], bytes_max) or {})
+                    bytes_max -= RECORD_BYTES + len(raw)
+            return records[stored_key] is not None
+
+        for key, revision in puts:
+            # If the put is its slot's last revision, this finds the page without a search for the slot.
+            if not read(number_key(ENDED, revision)):
+                read(number_key(ENDED, self._place_of(Revision(revision))[1]))
+            if (key, revision) not in heads:
+                read(number_key(HISTORY, revision) + key)
+            if bytes_max < 0:
+                return None
+        return heads
 
     def value(self, key: bytes, revision: int) -> bytes:
         """Return the value that ``revision`` gave to ``key``. Raises ``RecordDamaged``."""

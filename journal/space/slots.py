@@ -11,6 +11,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import sha256
+from itertools import islice
 from struct import Struct
 from typing import Any, Final, Protocol
 
@@ -105,6 +106,9 @@ class Slots:
         self._recent_slots = SlotIndex(Slot(1), Revision(0))
         self._cached_after = lru_cache(OLDER_SLOTS_CACHED)(self._after)
         self._slots_ahead = 0
+        """The slot less the revision, in the last search among the slots that are not indexed in memory."""
+        self._summaries_swept = 0
+        """No summary ends at or below this revision. It starts at 0, since earlier releases delete none."""
         self._space = space
         self._trim_before: tuple[Revision, Slot] | None = None
 
@@ -200,8 +204,10 @@ class Slots:
 
         A slot is obsolete if all its revisions are at or below the compaction revision, neither a superseded
         version (``older``) nor a current one (``unstored``) is read from it, and it is before ``keep_from``,
-        which must be folded and flushed.
+        which must be folded and flushed. The summaries of trimmed slots go in a step of their own.
         """
+        if self._summaries_swept < self.base and (deletions := self._sweep_summaries(slots_max)):
+            return deletions
         if self._trim_before is None or self._trim_before[0] != self._space.compacted:
             compacted = self._space.compacted
             self._trimming_to = Revision(self._space.versions.log_needed_after(compacted))
@@ -220,18 +226,20 @@ class Slots:
         removed: list[Write] = [
             (number_key(family, slot), None) for slot in range(first, last) for family in LOG_FAMILIES
         ]
-        reader, summaries = self._space.reader, number_key(SUMMARY, self.base + 1)
-        outcomes = reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last))
+        outcomes = self._space.reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last))
         for key, raw in outcomes:
             head = outcome_head(verify_checksum(key, raw))
             if head.after > head.before:
                 removed.append((number_key(ENDED, head.after), None))
             self.base = head.after
-        removed += [
-            (key, None) for key, _raw in reader.iterate(summaries, number_key(SUMMARY, self.base + 1))
-        ]
         self.first = Slot(last)
         return [*removed, trimmed_write(Slot(last - 1))]
+
+    def _sweep_summaries(self, records_max: int) -> list[Write]:
+        start, stop = number_key(SUMMARY, self._summaries_swept + 1), number_key(SUMMARY, self.base + 1)
+        keys = [key for key, _raw in islice(self._space.reader.iterate(start, stop), records_max)]
+        self._summaries_swept = number_of(keys[-1]) if len(keys) == records_max else self.base
+        return [(key, None) for key in keys]
 
     @property
     def oldest_tail(self) -> Revision:

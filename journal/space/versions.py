@@ -316,9 +316,9 @@ class Versions:
         compaction."""
         return self._older.between(first, last, bytes_max) if last <= self._flushed_revision else None
 
-    def superseded_by(self, puts: Sequence[tuple[bytes, int]]) -> Heads | None:
+    def superseded_by(self, puts: Sequence[tuple[bytes, int]], bytes_max: int) -> Heads | None:
         """Like ``superseded_between``, for ``OlderVersions.superseded_by``. ``puts`` are oldest first."""
-        return self._older.superseded_by(puts) if puts[-1][1] <= self._flushed_revision else None
+        return self._older.superseded_by(puts, bytes_max) if puts[-1][1] <= self._flushed_revision else None
 
     def presence_at(self, key: bytes, record: Stored, revision: int) -> Stored:
         """Return a record that is a tombstone or ``ABSENT`` exactly if ``key`` was absent at ``revision``."""

@@ -64,7 +64,7 @@ class Folding:
         self._clock = env.clock
         self._waiting: deque[AcceptedValue] = deque()
         self._backlog = Backlog()
-        self._summarizer = Summarizer()
+        self._summarizer = Summarizer(space)
         self._steps: Steps[Folded] | None = None
         """Remaining steps of the first waiting slot, if it is partly folded."""
         self._spent_s = 0.0
@@ -112,7 +112,7 @@ class Folding:
 
     def installed(self, slot: Slot) -> None:
         """Drop the slots up to ``slot``, which a snapshot has replaced. The caller reloads the key space."""
-        self._steps, self._summarizer = None, Summarizer()
+        self._steps, self._summarizer = None, Summarizer(self._space)
         while self._waiting and self._waiting[0].slot <= slot:
             self._waiting.popleft()
         self._backlog.stored(slot)
@@ -156,7 +156,7 @@ class Folding:
             if proposed_at is not None:
                 counters.commit_s.observe(ended - proposed_at)
             self._writer.space(folded.writes, now)
-            if summary := self._summarizer.add(folded, self._space.changed.records):
+            if summary := self._summarizer.add(folded):
                 self._writer.space(summary, now)
             if folded.older_bytes:
                 self._writer.add_old_versions(folded.older_bytes)

@@ -7,8 +7,10 @@ nothing for them. Nor does a lone reader that wants a good part of the log fill 
 than the decoding, and a later reader that decodes those slots again has as much to send.
 
 A lone reader that wants little *skims* instead, if it is the first to come that far: it decodes only the
-slots in whose bytes its keys' prefix occurs. Where slots are small, even passing them is dear. There a reader
-that wants little needs neither, and reads only the slots that the stored ``summaries`` name.
+slots in whose bytes its keys' prefix occurs.
+
+Small slots are dear even to skim, so the node stores ``summaries`` of them. Where there is one, a reader that
+wants little reads only the slots that it names, and builds no index.
 
 A reader advances in short *steps*. A step decodes about one stretch at most, but passes any number of cached
 ones. A reader that has passed many stops short of decoding more: otherwise each reader of a crowd would end
@@ -46,8 +48,10 @@ DENSE_DIVISOR: Final = 6
 SKIM_RANGES_MAX, SKIM_BYTES_MAX = 4, 1024 * 1024
 """Limits on the key ranges of a reader that skims, since each costs a search, and on what a step skips."""
 SKIMS_KEPT: Final = 64
-LOOKUP_SLOTS: Final = 3
-"""Looking up one slot costs as much as reading this many in a row."""
+LOOKUP_DIVISOR: Final = 3
+"""A reader that wants over 1/N of a summary's changes reads all its slots in a row, which is cheaper."""
+SUMMARY_BYTES_PER_WORK: Final = 800
+"""So a step passes under a third of what the summaries' cache holds, and a crowd does not evict its own."""
 SEEK_WORK: Final = 16
 """The work of finding a summary or a single slot in storage."""
 KEY_BYTES, STRETCH_BYTES = 60, 600
@@ -184,9 +188,14 @@ class LogIndex:
                 if not step.may_decode:
                     return
                 summary = self._summaries.reaching(first)
-                if summary is not None and summary.first <= first and self._skip(summary, ranges, step):
+                if summary is None or summary.first > first:
+                    last_slot = None if summary is None else Slot(summary.first_slot - 1)
+                    stretch = self._read_log(last_slot, ranges, step)
+                elif self._skip(summary, ranges, step):
                     continue
-                if (stretch := self._read_log(summary, ranges, step)) is None:
+                else:
+                    stretch = self._read_log(None, ranges, step, wants_many=True)
+                if stretch is None:
                     return
             self._collect(stretch, ranges, step)
             step.work += len(ranges)
@@ -194,23 +203,21 @@ class LogIndex:
             if step.last < stretch.last or step.work >= 2 * STEP_WORK_MAX:
                 return
 
-    def _read_log(self, summary: Summary | None, ranges: Ranges, step: Step) -> _Stretch | None:
-        """Index the step's next slots, or advance a lone reader through them and return None. ``summary`` is
-        the next one; if it includes those slots, the reader wants many of them."""
+    def _read_log(
+        self, last_slot: Slot | None, ranges: Ranges, step: Step, *, wants_many: bool = False
+    ) -> _Stretch | None:
+        """Index the step's next slots, or advance a lone reader through them and return None."""
         first = Revision(step.last + 1)
-        is_dense = summary is not None and summary.first <= first
-        last_slot = None if summary is None or is_dense else Slot(summary.first_slot - 1)
         slots = self._slots_from(self._slot_of(first), last_slot)
-        sample = _sample(slots) if step.is_alone and not is_dense else []
+        sample = _sample(slots) if step.is_alone and not wants_many else []
         slots = chain(sample, slots)
-        if not any(first in skimmed for skimmed in self._skimmed) and (
-            prefixes := _rare_prefixes(sample, ranges)
-        ):
+        is_skimmed = any(first in skimmed for skimmed in self._skimmed)
+        if not is_skimmed and (prefixes := _rare_prefixes(sample, ranges)):
             _pass_on(slots, prefixes, step)
             if self._skimmed and self._skimmed[-1].stop == first:
                 first = Revision(self._skimmed.pop().start)
             self._skimmed.append(range(first, step.last + 1))
-        elif step.is_alone and (is_dense or _is_dense(sample, ranges)):
+        elif step.is_alone and (wants_many or _is_dense(sample, ranges)):
             _pass_on(slots, (), step)
         else:
             return self._build(slots, step)
@@ -233,7 +240,7 @@ class LogIndex:
         """Advance ``step`` through ``summary`` by reading only the slots that may have changed ``ranges``,
         as far as it can afford. Return False if reading them all is cheaper."""
         slots = in_ranges(summary.keys, summary.slots, ranges)
-        if len(slots) * LOOKUP_SLOTS > len(summary.keys):
+        if len(slots) * LOOKUP_DIVISOR > len(summary.keys):
             return False
         if slots and step.last >= summary.first:
             del slots[: bisect_left(slots, self._slot_of(Revision(step.last + 1)))]
@@ -246,7 +253,7 @@ class LogIndex:
             if step.is_over:
                 return True
         step.last = min(summary.last, step.until)
-        step.work += SEEK_WORK + len(ranges)
+        step.work += SEEK_WORK + len(ranges) + summary.size // SUMMARY_BYTES_PER_WORK
         return True
 
     def _collect(self, stretch: _Stretch, ranges: Ranges, step: Step) -> None:

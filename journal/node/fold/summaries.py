@@ -5,14 +5,14 @@ decoding several changes. So the node stores one *summary* for each few hundred 
 slots get none: they are cheap to read for their size, and summarizing them would slow a busy journal.
 
 A summary is optional. Where one is missing or damaged, readers pass over the log (``log_index``). That
-includes the slots of the run that was open when the node stopped. It is deleted with its last slot.
+includes the slots of the run that was open when the node stopped. It is deleted after its last slot.
 """
 
 from __future__ import annotations
 
 from array import array
 from bisect import bisect_left
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 import msgpack
@@ -45,6 +45,8 @@ class Summary(NamedTuple):
     """Sorted, with one entry for each slot that mentions the key."""
     slots: array[int]
     """The slot of each of ``keys``."""
+    size: int
+    """The memory that it takes."""
 
 
 def in_ranges(keys: list[bytes], numbers: array[int], ranges: Ranges) -> list[int]:
@@ -60,14 +62,16 @@ def in_ranges(keys: list[bytes], numbers: array[int], ranges: Ranges) -> list[in
 class Summarizer:
     """Collects the keys of the latest run of small slots."""
 
-    def __init__(self) -> None:
+    def __init__(self, space: Space) -> None:
+        self._space = space
         self._mentions: list[tuple[bytes, int]] = []  # a key, and its slot less the run's first
         self._slots = self._key_bytes = 0
-        self._first = self._first_slot = 0
-        self._end = 0, 0, b""  # the run's last revision and slot, and the chain after them
+        self._first = self._first_slot = self._last = self._last_slot = 0
+        self._chain = b""
 
-    def add(self, folded: Folded, changed: Collection[bytes]) -> Sequence[Write]:
-        """Note the next slot, which ``changed`` these keys. Return the summary to store, if a run ends."""
+    def add(self, folded: Folded) -> Sequence[Write]:
+        """Note the slot that was just folded. Return the summary to store, if a run ends."""
+        changed = self._space.changed.records
         if folded.revision == folded.before:
             return ()
         if folded.revision - folded.before > SMALL_SLOT or len(changed) > SMALL_SLOT:
@@ -81,19 +85,19 @@ class Summarizer:
             self._mentions.append((key, folded.slot - self._first_slot))
             self._key_bytes += len(key)
         self._slots += 1
-        self._end = folded.revision, folded.slot, folded.chain
+        self._last, self._last_slot, self._chain = folded.revision, folded.slot, folded.chain
         return self._finish() if self._slots >= RUN_SLOTS_MAX or self._key_bytes >= RUN_KEY_BYTES_MAX else ()
 
     def _finish(self) -> Sequence[Write]:
         mentions, slots = self._mentions, self._slots
         self._mentions, self._slots, self._key_bytes = [], 0, 0
-        if slots < RUN_SLOTS_MIN:
+        if slots < RUN_SLOTS_MIN or self._last <= self._space.slots.base:
             return ()
         mentions.sort()
         keys, offsets = zip(*mentions, strict=True) if mentions else ((), ())
-        key = number_key(SUMMARY, self._end[0])
-        payload = NUMBER.pack(self._first) + msgpack.packb([self._first_slot, *self._end, keys, offsets])
-        return [(key, with_checksum(key, payload))]
+        fields = [self._first_slot, self._last, self._last_slot, self._chain, keys, offsets]
+        key = number_key(SUMMARY, self._last)
+        return [(key, with_checksum(key, NUMBER.pack(self._first) + msgpack.packb(fields)))]
 
 
 class Summaries:
@@ -121,9 +125,10 @@ class Summaries:
         if (summary := self._by_first.get(first)) is not None:
             return summary
         first_slot, last, last_slot, chain, keys, offsets = msgpack.unpackb(payload[NUMBER.size :])
-        # A node that was rolled back leaves summaries in place, whatever happens to the log meanwhile.
+        # After a rollback, an earlier release leaves summaries in place, whatever it does to the log.
         if self._space.slots.chain_at(last_slot) != chain:
             return None
-        summary = Summary(first, last, first_slot, keys, array("Q", map(first_slot.__add__, offsets)))
-        self._by_first.put(first, summary, len(payload) + KEY_BYTES * len(keys))
+        slots = array("Q", map(first_slot.__add__, offsets))
+        summary = Summary(first, last, first_slot, keys, slots, len(payload) + KEY_BYTES * len(keys))
+        self._by_first.put(first, summary, summary.size)
         return summary

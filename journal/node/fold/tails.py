@@ -44,8 +44,9 @@ SEARCH_COST_MIN, SEARCH_COST_MAX = 256, 100_000
 """Bounds on what a tail may spend on its keys' records (``key_search``). Between them, all lagging tails
 together may spend half the cost of a pass over the log, which they would share."""
 SEARCH_STEP_COST = 1_000
-SUMMARIZED_REVISIONS_MAX = 1_000_000
-"""While all lagging tails together lag by no more, passing summaries is cheaper than scanning key ranges."""
+SUMMARIZED_PER_KEY = 256
+"""A range has few keys if it has less than one for this many revisions of lag, within the bounds below."""
+FEW_KEYS_MIN, FEW_KEYS_MAX, FEW_RANGES_MAX = 8, 1_024, 16
 
 
 class TailChunk(NamedTuple):
@@ -304,10 +305,21 @@ class TailHub:
         """Return whether a tail at revision ``first`` should pass on without trying a search."""
         if self._index.covers(first):
             return True
-        if all(end == start + b"\0" for start, end in ranges):  # a search costs one lookup for each
+        wide = [(start, end) for start, end in ranges if end != start + b"\0"]
+        if not wide or not self._index.is_summarized(first):
             return False
-        is_short = (self._space.revision - first) * len(self._lagging) <= SUMMARIZED_REVISIONS_MAX
-        return is_short and self._index.is_summarized(first)
+        if len(wide) > FEW_RANGES_MAX:
+            return True
+        # Summaries are so cheap that only a search of few keys can beat them.
+        revision, versions = self._space.revision, self._space.versions
+        share = (revision - first) // (SUMMARIZED_PER_KEY * len(self._lagging) * len(wide))
+        keys_max = min(max(share, FEW_KEYS_MIN), FEW_KEYS_MAX)
+        try:
+            return any(versions.rows(*span, keys_max, since=revision)[1] is not None for span in wide)
+        except RecordDamaged:
+            return True
+        finally:
+            versions.trim()
 
     def _visit(self, search: KeySearch, interest: Interest, step: Step) -> None:
         for revision in search.revisions(step.after):

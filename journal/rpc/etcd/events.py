@@ -50,8 +50,10 @@ BULK_EVENT_BYTES, BULK_BYTES_MAX = 768, 4 * 1024 * 1024
 """Limits on that read, which includes other keys: for each event, beside twice its value; and in all."""
 BULK_EVENTS_MAX: Final = 20_000
 """Limit on the events of such a chunk, since building pauses only between its commits."""
-SCATTERED_SLOTS, SCATTERED_PUTS_MAX = 2, 2_000
-"""With more slots than this for each put, a lookup for each is cheaper than that read. They have no pause."""
+SCATTERED_SLOTS, SCATTERED_REVISIONS = 2, 2
+"""A lookup for each put beats that read with more slots a put, and no more revisions a slot, than these."""
+SCATTERED_PUTS_MAX: Final = 2_000
+"""Limit on the puts of such a chunk, since building does not pause between their lookups."""
 BULK_PAUSE_EVENTS: Final = 512
 BULK_PIECES: Final = 64
 """The events that are built in bulk are handed on in pieces, this many to a full response."""
@@ -168,7 +170,8 @@ def _in_bulk(wanted: WatchSpec, commits: list[Commit], heads: Heads) -> Generato
 def _is_scattered(commits: list[Commit], puts: int) -> bool:
     """Return whether the ``puts`` of ``commits`` are few, and lie far apart among small slots."""
     revisions, slots = commits[-1].revision - commits[0].revision, commits[-1].slot - commits[0].slot
-    return puts <= SCATTERED_PUTS_MAX and SCATTERED_SLOTS * puts < slots and revisions <= 2 * slots
+    are_small = revisions <= SCATTERED_REVISIONS * slots
+    return are_small and SCATTERED_SLOTS * puts < slots and puts <= SCATTERED_PUTS_MAX
 
 
 def _puts_of(commits: list[Commit], span: keys.Span) -> list[tuple[bytes, int]]:
@@ -281,7 +284,7 @@ class Events:
         bytes_max = min(BULK_EVENT_BYTES * count + 2 * size, BULK_BYTES_MAX)
         try:
             if not wanted.prev_kv and _is_scattered(commits, puts):
-                return self._space.versions.superseded_by(_puts_of(commits, wanted.span))
+                return self._space.versions.superseded_by(_puts_of(commits, wanted.span), bytes_max)
             return self._space.versions.superseded_between(first, last, bytes_max)
         except RecordDamaged:  # perhaps of a key that the watch does not need
             return None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack
+from itertools import islice
 from typing import Any, NamedTuple
 
 import msgpack
@@ -62,7 +63,7 @@ async def backlog_rows(
     deletions = [pb.DeleteRangeRequest(key=key) for key in keys]
     for member, *_ in sides:
         await member.put_all(keys, bytes(VALUE_BYTES))
-        # With few keys, a narrow watch would find its changes in their records, and not read the log.
+        # The dear case: with few keys in its range, a watch could find its changes in their records.
         await member.put_all((b"%b/quiet/%06d" % (HUNDREDTH, number) for number in range(offers)), b"")
     results = []
     for what, method, requests in (("puts", etcd.PUT, puts), ("deletions", etcd.DELETE_RANGE, deletions)):
@@ -71,10 +72,11 @@ async def backlog_rows(
             for count in sorted({short, offers}):
                 title = f"{reader.name} catches up with {count:,} lone {what}"
                 result = Result("aged-etcd", title, "ms CPU", COST_MAX, more_is_better=False, load="grpcio")
+                changed = [request.key for request in requests[-count:]]
                 await restart()
                 for members, end, rounds in zip(sides, ends, (result.ours, result.peer), strict=False):
                     wanted = reader if members is sides[0] else reader._replace(is_tail=False)
-                    rounds += [await _catch_up(member, wanted, end, count) for member in members]
+                    rounds += [await _catch_up(member, wanted, end, changed) for member in members]
                 results.append(result)
     return results
 
@@ -85,18 +87,19 @@ def _write(member: Member, method: str, requests: Iterable[Any]) -> int:
     return member.revision()
 
 
-async def _catch_up(member: Member, reader: Reader, end: int, count: int) -> float:
-    """Return the CPU time for reading the last ``count`` revisions up to ``end``."""
+async def _catch_up(member: Member, reader: Reader, end: int, keys: list[bytes]) -> float:
+    """Return the CPU time for reading the revisions up to ``end`` that changed ``keys``, one each."""
 
-    def receive(count: int) -> None:
+    def receive(keys: list[bytes]) -> None:
+        expected = [key for key in keys if key.startswith(reader.prefix)]
         with ExitStack() as stack:
-            changed = (_tail if reader.is_tail else _watch)(member, reader, end - count, stack)
-            for _ in range(count // 10 ** (len(reader.prefix) - len(ALL)) or 1):
-                next(changed)
+            changed = (_tail if reader.is_tail else _watch)(member, reader, end - len(keys), stack)
+            if [*islice(changed, len(expected))] != expected:
+                raise RuntimeError(f"{reader.name} at {member.endpoint} got other keys than were changed")
 
     await trio.to_thread.run_sync(member.revision)
-    await trio.to_thread.run_sync(receive, 1)  # connects, and has the node import what it needs
-    return await cpu_ms(member, lambda: receive(count))
+    await trio.to_thread.run_sync(receive, keys[-1:])  # connects, and has the node import what it needs
+    return await cpu_ms(member, lambda: receive(keys))
 
 
 def _watch(member: Member, reader: Reader, after: int, stack: ExitStack) -> Iterator[bytes]:
@@ -121,4 +124,4 @@ def _tail(member: Member, reader: Reader, after: int, stack: ExitStack) -> Itera
     stack.callback(messages.cancel)
     for message in messages:
         for *_, changes in msgpack.unpackb(message.packed) if message.packed else ():
-            yield from (key for key, _value, _lease in changes)
+            yield from (key.removeprefix(PREFIX) for key, _value, _lease in changes)

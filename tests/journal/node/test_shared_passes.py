@@ -60,13 +60,13 @@ class Journal:
         self.world.crash()
         self.space = self.world.space
         self.hub = TailHub(self.space, LogStore(self.world.storage, LIMITS), self._limits)
-        self.events, self.summarizer = Events(self.space), Summarizer()
+        self.events, self.summarizer = Events(self.space), Summarizer(self.space)
 
     def offer(self, *offers: Offer) -> None:
         folded = self.world.fold(value := entry(batch(*offers)))
         self.commits += commits(folded.slot, value, folded.outcome)
         if self._summarizes:
-            self.world.pending[-1][1].extend(self.summarizer.add(folded, self.space.changed.records))
+            self.world.pending[-1][1].extend(self.summarizer.add(folded))
         self.hub.publish(AcceptedValue(folded.slot, Ballot.ZERO, value), folded)
 
     def flush(self) -> None:
@@ -186,8 +186,9 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (events, "encoding", ENCODINGS),
         (log_index, "SAMPLE_CHANGES", [1, 64]),
         (log_index, "SKIM_BYTES_MAX", [0, 10**6]),
-        (log_index, "LOOKUP_SLOTS", [0, 3]),
+        (log_index, "LOOKUP_DIVISOR", [0, 3]),
         (events, "SCATTERED_SLOTS", [0, 2]),
+        (tails, "FEW_KEYS_MIN", [1, 8]),
         (summaries, "SMALL_SLOT", [2, 16]),
         (summaries, "RUN_SLOTS_MIN", [1, 3]),
         (summaries, "RUN_SLOTS_MAX", [3, 20]),

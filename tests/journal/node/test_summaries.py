@@ -8,12 +8,12 @@ import pytest
 
 from journal.commits import interest
 from journal.errors import RevisionCompacted
-from journal.node.fold import summaries, tails
+from journal.node.fold import log_index, summaries, tails
 from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.events import WatchSpec
 from journal.rpc.pb import etcd_pb2 as pb
-from journal.space import passes
+from journal.space import older, passes
 from journal.storage.records import SUMMARY, family_end, number_key, number_of
 from tests.journal.node.cluster import running
 from tests.journal.node.test_disk import OFTEN, damage, fill, keys_of, storage_of
@@ -63,9 +63,10 @@ def stored(storage) -> list[int]:
 
 @pytest.mark.parametrize("readers", [1, 2, 20])
 @pytest.mark.parametrize("searches", [False, True])
-def test_narrow_readers_read_only_their_slots_and_scan_no_keys(slots_read, readers, searches):
+def test_narrow_readers_read_only_their_slots_and_do_not_search(monkeypatch, slots_read, readers, searches):
     journal = quiet()
-    journal.space.versions.rows = None
+    monkeypatch.setattr(tails, "FEW_KEYS_MIN", 4)
+    monkeypatch.setattr(tails.KeySearch, "scan", None)
     watches = [journal.watch([b"etcd/own/"], after=25) for _ in range(readers)]
     assert journal.catch_up(watches, searches=searches) == ([OWN[2:]] * readers, readers)
     assert slots_read == OWN[2:]
@@ -76,6 +77,23 @@ def test_crowd_reads_each_summary_once(monkeypatch):
     monkeypatch.setattr(journal.space.slots, "chain_at", checks := Mock(wraps=journal.space.slots.chain_at))
     journal.catch_up([journal.watch([b"none"], after=after) for after in range(30)])
     assert checks.call_count == 200 // RUN
+
+
+def test_step_passes_few_enough_summaries_for_a_crowd_to_share_them(monkeypatch):
+    journal = quiet(400)
+    size = journal.hub._index._summaries.reaching(1).size
+    monkeypatch.setattr(summaries, "CACHE_BYTES_MAX", 4 * size)
+    monkeypatch.setattr(log_index, "SUMMARY_BYTES_PER_WORK", size / log_index.STEP_WORK_MAX * 2)
+    journal.restart()
+    monkeypatch.setattr(journal.space.slots, "chain_at", checks := Mock(wraps=journal.space.slots.chain_at))
+    journal.catch_up([journal.watch([b"none"]) for _ in range(5)])
+    assert checks.call_count == 400 // RUN
+
+
+def test_watch_of_a_prefix_with_few_keys_searches_instead_of_passing_the_summaries():
+    journal = quiet()
+    journal.hub._index.select = None
+    assert journal.catch_up([journal.watch([b"etcd/own/2"])], searches=True)[0] == [[20, 90, 160]]
 
 
 def test_watch_of_one_key_reads_no_summary():
@@ -153,6 +171,36 @@ def test_narrow_watch_looks_up_only_what_its_puts_superseded(monkeypatch, then_d
         patch.setattr(journal.space.versions, "superseded_between", None)
         (response,) = filter(None, journal.events.responses(spec, Mock(revision=0), chunk))
     checker.check(pb.WatchResponse.FromString(b"".join(response.events)).events, 400)
+
+
+def test_lookups_of_superseded_versions_read_a_page_once_and_stop_at_their_limit(monkeypatch):
+    old, new = [[b"etcd/%b/%d" % (age, key) for key in range(20)] for age in (b"old", b"new")]
+    journal = restarted(2, lambda slot: old + new if slot else old)
+    puts, versions = list(zip(new, range(41, 61), strict=True)), journal.space.versions
+    monkeypatch.setattr(older, "heads_in", decoded := Mock(wraps=older.heads_in))
+    assert not versions.superseded_by(puts, 1 << 20).keys() & set(puts)
+    assert decoded.call_count == 1
+    assert versions.superseded_by(puts, 500) is None
+
+
+def test_summaries_that_an_earlier_release_left_below_the_log_are_deleted_in_steps():
+    journal = quiet()
+    left = list(journal.world.storage.iterate(SUMMARY, family_end(SUMMARY)))
+    journal.space.slots.base = 170
+    for remaining in (3, 1, 1):
+        journal.world.trim_step(2)
+        journal.flush()
+        assert stored(journal.world.storage) == [number_of(key) for key, _raw in left[-remaining:]]
+
+
+def test_run_that_is_trimmed_before_it_ends_gets_no_summary():
+    journal = Journal(summarizes=True)
+    for _ in range(9):
+        journal.offer(Offer((Put(b"key", b""),)))
+    journal.space.slots.base = 9
+    journal.offer(*[Offer((Put(b"other", b""),))] * 17)
+    journal.flush()
+    assert stored(journal.world.storage) == []
 
 
 def test_slots_of_neighbouring_revisions_are_found_without_a_search_each():
