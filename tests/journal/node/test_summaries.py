@@ -102,8 +102,14 @@ def test_watch_of_one_key_reads_no_summary():
     assert journal.catch_up([journal.watch(exact=[b"etcd/own/20"])], searches=True)[0] == [[20, 90, 160]]
 
 
-def test_lone_reader_that_wants_most_slots_fills_no_cache():
+def test_step_ends_within_a_summary_if_asked_to():
     journal = quiet()
+    assert journal.hub.take(journal.watch([b"none"]), 1 << 18, until=50).last == 50
+
+
+def test_lone_reader_that_wants_most_slots_samples_nothing_and_fills_no_cache(monkeypatch):
+    journal = quiet()
+    monkeypatch.setattr(log_index, "_sample", None)
     assert len(journal.catch_up([journal.watch([b"etcd/else/"])])[0][0]) == 180
     assert not journal.hub._index._decoded.bytes
 
@@ -118,7 +124,8 @@ def test_slots_that_a_restart_left_without_a_summary_are_read_up_to_the_next_one
 
 def test_large_slots_and_short_runs_get_no_summary():
     journal, many = Journal(summarizes=True), [Put(b"%d" % key, b"") for key in range(17)]
-    large = [[Offer(tuple(many))], [Offer((many[0],))] * 17, [Offer((*many, DeleteRange(b"", b"a")))]]
+    come_and_go = Offer((*[Put(b"x%d" % key, b"") for key in range(17)], DeleteRange(b"x", b"y")))
+    large = [[Offer(tuple(many))], [Offer((many[0],))] * 17, [come_and_go]]
     for run, offers in zip((3, 4, 5), large, strict=True):
         for _ in range(run):
             journal.offer(Offer((many[1],)))
@@ -158,7 +165,7 @@ def test_reader_is_told_that_the_log_begins_within_a_summary():
 
 @pytest.mark.parametrize("then_deleted", [False, True])
 def test_narrow_watch_looks_up_only_what_its_puts_superseded(monkeypatch, then_deleted):
-    journal = quiet(400)
+    journal = quiet(400, restart_at=200)  # values from before a restart are stored whole when overwritten
     if then_deleted:
         journal.offer(Offer((DeleteRange(b"etcd/own/", b"etcd/own0"),)))
     journal.restart()
