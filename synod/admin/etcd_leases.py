@@ -22,7 +22,7 @@ T = TypeVar("T")
 CALLS_AT_ONCE: Final = 16
 RENEWALS_PER_TTL: Final = 3
 RENEWAL_CHECK_S: Final = 0.2
-ANNOUNCED_S: Final = 2
+RENEWING_S: Final = 2
 """How long a copy may go on renewing leases after it has stored that it does."""
 CLOCK_SLACK_S: Final = 2
 """For TTLs that are rounded to seconds, and for a copy that is repeated on another machine."""
@@ -37,8 +37,9 @@ class CopyFailed(JournalError):
 class CopyDiffers(CopyFailed):
     """Another client has written to the destination."""
 
-    def __init__(self, destination: EtcdClient) -> None:
-        super().__init__(f"the copy differs from its source: a client is writing to {destination.name}")
+    def __init__(self, destination: EtcdClient, cause: str = "") -> None:
+        cause = cause or f"a client is writing to {destination.name}"
+        super().__init__(f"the copy differs from its source: {cause}")
 
 
 class SharedLeases(NamedTuple):
@@ -59,7 +60,7 @@ class SharedLeases(NamedTuple):
 
 
 class LeaseKeeper:
-    """The leases of one copy. ``earlier`` is the last copy's, and ``store`` must store it for the next."""
+    """The leases of one copy. ``earlier`` are the last copy's; ``store`` saves this one's for the next."""
 
     def __init__(
         self,
@@ -74,33 +75,39 @@ class LeaseKeeper:
         self._ends: dict[int, float] = {}  # see ``SharedLeases.ends_s``
         self._due: dict[int, float] = {}  # the next renewal of each lease, in monotonic time
         self._has_expiry = False
-        self._has_news = False  # some of ``_ends`` is not stored yet
+        self._has_unsaved_ends = False
         self._renews_until_s = 0.0
         self._storing = threading.RLock()
 
     def conflict(self, missing: Mapping[int, bytes]) -> str:
-        """Describe what a client has done with a lease since the last copy that this one would undo, if any.
+        """Describe what has been done with a lease since the last copy that this one would undo, if any.
         ``missing`` has a copied key for each lease that has lost one at the destination."""
         source, earlier, ends = self._source, self._earlier, self._earlier.kept()
+        client = f"a client of {self._destination.name}"
         for lease, (began_s, status, ended_s) in self._statuses(earlier.ids):
             left_s, ttl_s = status.TTL, status.grantedTTL
             if left_s > 0:
                 self._seen_ends[lease] = began_s + left_s
                 if lease in missing:
-                    return f"deleted the key {missing[lease][:200]!r}"
-            if earlier.destination != self._destination.name:
-                continue  # the time of its last renewal there is unknown
+                    return f"{client} has deleted the key {missing[lease][:200]!r}"
             if not ttl_s:
+                if earlier.destination != self._destination.name:
+                    continue  # when it was due to expire there is unknown
                 ttl_s = source.granted_s(lease)
                 if ttl_s and ended_s + CLOCK_SLACK_S < ends.get(lease, earlier.renewed_after_s + ttl_s):
-                    return f"revoked the lease {lease:x}"
+                    return f"{client} has revoked the lease {lease:x}"
             elif (
                 left_s > 0
                 and began_s - (ttl_s - left_s) > earlier.renewed_before_s + CLOCK_SLACK_S
                 and not source.granted_s(lease)
             ):
-                return f"renewed the lease {lease:x}, which has ended at {source.name}"
+                return self._describe_renewal(lease)
         return ""
+
+    def _describe_renewal(self, lease: int) -> str:
+        """A new leader renews every lease, which cannot be told from a client that still holds it."""
+        who = f"a client of {self._destination.name}, a new leader there or a copy of another prefix"
+        return f"{who} has renewed the lease {lease:x}, which has ended at {self._source.name}"
 
     @contextmanager
     def keeping(self) -> Iterator[None]:
@@ -111,15 +118,15 @@ class LeaseKeeper:
             while not stop.wait(RENEWAL_CHECK_S):
                 with suppress(JournalError):  # it is tried again
                     self._renew_due()
-                    if self._has_news and time.time() > self._renews_until_s:
+                    if self._has_unsaved_ends and time.time() > self._renews_until_s:
                         self._save()
 
-        shared = self.granted_at_source(self._earlier.ids)
-        self._ends = {lease: end_s for lease, end_s in self._seen_ends.items() if lease in shared}
+        ttls = self.granted_at_source(self._earlier.ids)
+        self._ends = {lease: end_s for lease, end_s in self._seen_ends.items() if lease in ttls}
         renewer = threading.Thread(target=keep, daemon=True)
         renewer.start()
         try:
-            self._renew(shared)
+            self._renew(ttls)
             self._save()
             yield
         except EtcdFailed as error:
@@ -135,7 +142,8 @@ class LeaseKeeper:
         return {lease: ttl_s for lease, ttl_s in _for_each(self._source.granted_s, leases) if ttl_s > 0}
 
     def adopt(self, ttls: Mapping[int, int]) -> dict[int, int]:
-        """Keep those of ``ttls`` alive that the destination has, and return the others, for ``grant``."""
+        """Keep those of ``ttls`` alive that the destination has, and return the others, for ``grant``.
+        Raises ``CopyFailed`` for another lease with such an id, or if one that has ended was renewed."""
         present = []
         for lease, (began_s, status, _) in self._statuses([*{*ttls, *self._seen_ends}]):
             if lease in ttls:
@@ -148,7 +156,7 @@ class LeaseKeeper:
                 and status.TTL > 0
                 and began_s + status.TTL > self._seen_ends[lease] + CLOCK_SLACK_S
             ):
-                raise CopyDiffers(self._destination)  # a client renews a lease that has ended at the source
+                raise CopyDiffers(self._destination, self._describe_renewal(lease))
         self._ids = self._ids.union(ttls)
         self._renew({*present, *self._due.copy()})
         self._has_expiry = False  # they can still be granted again
@@ -157,7 +165,7 @@ class LeaseKeeper:
 
     def grant(self, ttls: Mapping[int, int]) -> None:
         def grant(lease: int) -> None:
-            with self._announced() as sent_s:
+            with self._renewing() as sent_s:
                 left_s, ttl_s = self._destination.grant(lease, ttls[lease]), ttls[lease]
             if left_s < ttl_s:
                 name = self._destination.name
@@ -182,12 +190,12 @@ class LeaseKeeper:
     def check(self, *, may_expire: bool = False) -> None:
         """Raise if a lease has been revoked, or has expired because the copy could not renew it in time."""
         self._renew_due()
-        if self._has_news:
+        if self._has_unsaved_ends:
             self._save()
         if REVOKED in self._ends.copy().values():
             raise CopyDiffers(self._destination)
         if self._has_expiry and not may_expire:
-            raise CopyFailed(f"a lease has ended at {self._destination.name} during the copy")
+            raise CopyFailed(f"a lease has ended at {self._destination.name} during the copy: run it again")
 
     def renew_all(self) -> None:
         self._renew(self._due.copy())
@@ -208,45 +216,47 @@ class LeaseKeeper:
 
     def _renew_due(self) -> None:
         now = time.monotonic()
-        self._renew([lease for lease, due_at in self._due.copy().items() if due_at <= now], are_kept=True)
+        self._renew(
+            [lease for lease, due_at in self._due.copy().items() if due_at <= now], skips_dropped=True
+        )
 
-    def _renew(self, leases: Iterable[int], *, are_kept: bool = False) -> None:
+    def _renew(self, leases: Iterable[int], *, skips_dropped: bool = False) -> None:
         ids = [*leases]
         for first in range(0, len(ids), RENEWALS_MAX):
-            with self._announced() as sent_s:
+            with self._renewing() as sent_s:
                 ttls = self._destination.renew(part := ids[first : first + RENEWALS_MAX])
                 answered_s = time.time()
             with self._storing:
                 for lease, ttl_s in zip(part, ttls, strict=True):
-                    if are_kept and lease not in self._due:
+                    if skips_dropped and lease not in self._due:
                         continue  # the other thread has let go of it meanwhile
                     if ttl_s > 0:
                         self._note(lease, sent_s, ttl_s)
                     elif answered_s < self._ends.get(lease, 0):
-                        self._ends[lease], self._has_news = REVOKED, True
+                        self._ends[lease], self._has_unsaved_ends = REVOKED, True
                     elif self._due.pop(lease, None):
                         self._has_expiry = True
 
     def _note(self, lease: int, sent_s: float, ttl_s: int) -> None:
-        self._ends[lease], self._has_news = max(sent_s + ttl_s, self._ends.get(lease, 0)), True
+        self._ends[lease], self._has_unsaved_ends = max(sent_s + ttl_s, self._ends.get(lease, 0)), True
         self._due[lease] = time.monotonic() + ttl_s / RENEWALS_PER_TTL
 
     @contextmanager
-    def _announced(self) -> Iterator[float]:
+    def _renewing(self) -> Iterator[float]:
         """Store that the copy renews leases now, unless that is known. Yield the time."""
 
-        def announce() -> None:
+        def save() -> None:
             with self._storing:
                 if time.time() > self._renews_until_s:
-                    self._save(time.time() + ANNOUNCED_S)
+                    self._save(time.time() + RENEWING_S)
 
-        announce()
+        save()
         yield time.time()
-        announce()  # the call may have been slow
+        save()  # the call may have been slow
 
     def _save(self, renews_until_s: float = 0.0) -> None:
         with self._storing:
-            until_s, self._has_news = max(renews_until_s, self._renews_until_s), False
+            until_s, self._has_unsaved_ends = max(renews_until_s, self._renews_until_s), False
             shared = self.shared(self._ids)
             self._store(shared._replace(renewed_before_s=until_s or shared.renewed_before_s))
             self._renews_until_s = until_s

@@ -149,15 +149,16 @@ def _copy(
             missing = etcd_copy.missing_keys(source, destination, prefix, copied_revision, earlier)
     if record and not replace and (what := leases.conflict(missing)):
         raise rejected(
-            f"since the last copy, a client of {destination.name} has {what}",
-            "With --replace, the copy undoes that.",
+            f"since the last copy, {what}",
+            f"With --replace, the copy undoes that. This is safe if no program uses {destination.name} yet.",
         )
     with progress(f"copying from {source.name} to {destination.name}", quiet=target.as_json) as tell:
         try:
             copied = etcd_copy.copy(source, destination, prefix, began, leases, announce, tell)
-        except CopyDiffers:
+        except CopyDiffers as error:
             note(Put(mark, DISTURBED), Delete(unfinished_mark))
-            raise
+            hint = f"Only --replace goes on now. It undoes what clients have done at {destination.name}."
+            raise CommandFailed(str(error), hint=hint) from None
         except KeyboardInterrupt:
             warn("The copy is incomplete. Run the command again to finish it.")
             raise

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
@@ -24,6 +25,7 @@ PAGE_KEYS_FIRST, PAGE_KEYS_MAX = 16, 4_096
 RENEWALS_MAX: Final = 500
 """Leases in one stream, which must end within the timeout."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
+RECONNECT_S: Final = 0.2
 _TEMPORARY: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
@@ -156,6 +158,14 @@ class EtcdClient:
             turn += not is_expired
             self._turn, self._token = turn, ()
             time.sleep(backoff.next_s())
+            _reconnect(self._channels[turn % len(self._channels)])
+
+
+def _reconnect(channel: grpc.Channel) -> None:
+    """Give ``channel`` a moment to connect. A blocking channel does that only while a call waits on it."""
+    status: Any = channel.unary_unary("/etcdserverpb.Maintenance/Status")
+    with suppress(grpc.RpcError):
+        status(b"", timeout=RECONNECT_S, wait_for_ready=True)
 
 
 def node_channel(endpoint: str, access: Access | None) -> grpc.Channel:

@@ -157,6 +157,32 @@ def test_lock_renewed_after_the_switch_outlives_its_original(leased, monkeypatch
     assert copy("--back").code == 0 and contents(etcd) == contents(node)
 
 
+def test_way_back_spares_a_lock_that_is_still_renewed_at_etcd(leased, monkeypatch):
+    copy, etcd, node = leased
+    node(pb.LeaseRevokeRequest(ID=1))
+    pass_time(monkeypatch, 300)  # and the lease still has its whole TTL
+    done = copy("--back")
+    assert done.code == 2 and "renewed the lease 1" in done.err and contents(etcd)
+
+
+def test_call_reaches_a_node_that_comes_back_while_it_is_retried(servers, monkeypatch):
+    cluster = servers[3]
+    monkeypatch.setattr("journal.rpc.client.etcd.RECONNECT_S", READY_S)
+
+    def restart_once():
+        assert cluster.pid(1) is None, "the second attempt failed too"
+        cluster.start_node(1)
+        cluster.wait_ready(READY_S)
+        return 0
+
+    with closing(EtcdClient("Synod", [etcd_channel(cluster.endpoint(1), None)], 15)) as client:
+        leases = client.leases()
+        cluster.kill_node(1)
+        backoff = SimpleNamespace(next_s=restart_once)
+        monkeypatch.setattr("journal.rpc.client.etcd.Backoff", lambda *_arguments: backoff)
+        assert client.leases() == leases
+
+
 def test_only_copied_leases_that_have_ended_are_revoked(leased):
     copy, etcd, node = leased
     node(pb.LeaseGrantRequest(ID=3, TTL=600))
@@ -175,6 +201,7 @@ def test_ended_lease_keeps_its_keys_with_another_prefix(leased):
 
 def test_retries_back_off(monkeypatch):
     pauses = []
+    monkeypatch.setattr("journal.rpc.client.etcd.RECONNECT_S", 0)
     monkeypatch.setattr(
         "journal.rpc.client.etcd.time", SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
     )
