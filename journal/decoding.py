@@ -17,6 +17,9 @@ from journal.offers import DELETE, DELETE_RANGE, LEASE_GRANT, PUT
 from journal.types import Revision, Slot
 
 OUTCOME_HEAD: Final = Struct(">32sQQ")  # chain, revision before, revision after
+_PLAIN: Final[tuple[Any, Any]] = ((),), ()
+_PLAIN_BODY: Final = msgpack.packb(_PLAIN)
+"""The usual body in a quiet journal: one batch, all of it applied, and nothing computed."""
 
 
 class Change(NamedTuple):
@@ -57,7 +60,8 @@ def commits(slot: Slot, entry: bytes, outcome: bytes) -> list[Commit]:
     _chain, revision, after = OUTCOME_HEAD.unpack_from(outcome)
     if after == revision:
         return []
-    not_applied, computed = msgpack.unpackb(outcome[OUTCOME_HEAD.size :], use_list=False)
+    body = outcome[OUTCOME_HEAD.size :]
+    not_applied, computed = _PLAIN if body == _PLAIN_BODY else msgpack.unpackb(body, use_list=False)
     time_ms, batches = unpack_offers(entry)
     results = {result[:3]: result[3] for result in computed} if computed else {}
     new = tuple.__new__  # twice as fast as the constructor of a named tuple
@@ -118,7 +122,9 @@ def matching(
         whole = commit[6]
         changes = [each for each in whole if _is_wanted(each[0], prefixes, keys)]
         if changes:
-            matches.append(commit if len(changes) == len(whole) else Commit(*commit[:6], tuple(changes)))
+            matches.append(
+                commit if len(changes) == len(whole) else tuple.__new__(Commit, (*commit[:6], tuple(changes)))
+            )
     return matches
 
 

@@ -21,6 +21,8 @@ KIND_OFFERS = 1
 KIND_MEMBERSHIP = 2
 KIND_COMPACTION = 3
 
+_COPIED_BYTES_MAX = 8 * 1024
+"""Copying an entry of this size costs less than reading it through a view."""
 _OFFERS_HEADER = struct.Struct(">BBBQBI")  # kind, fixarray 2, uint64, time, array32, count
 
 
@@ -37,7 +39,8 @@ def time_ms_of(entry: bytes) -> int:
 def unpack_offers(entry: bytes) -> tuple[int, Sequence[Any]]:
     """Decode a log entry of offers: the leader's timestamp in ms, and the batches as nested tuples."""
     try:
-        time_ms, batches = msgpack.unpackb(memoryview(entry)[1:], use_list=False, strict_map_key=False)
+        packed = entry[1:] if len(entry) <= _COPIED_BYTES_MAX else memoryview(entry)[1:]
+        time_ms, batches = msgpack.unpackb(packed, use_list=False, strict_map_key=False)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise ProtocolViolation(f"offers entry does not decode: {error}") from error
     return time_ms, batches

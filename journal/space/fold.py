@@ -111,6 +111,7 @@ class Folded:
     chain: bytes
     older_bytes: int = 0
     """Bytes of superseded key versions in ``writes``. A small entry can supersede very many."""
+    superseded: Sequence[Superseded] = ()
 
     @property
     def first_revision(self) -> Revision:
@@ -347,6 +348,7 @@ class Space:
             writes,
             chain,
             changes.older_bytes,
+            superseded,
         )
 
     def _fold_batch(

@@ -24,6 +24,17 @@ cdef class FoldedSlot:
     cpdef bint mentions(self, tuple texts) except -1
 
 
+@cython.locals(key=bytes)
+cpdef bytes stored_entry(object log, object slot)
+
+@cython.locals(entries=dict, bytes_left=cython.longlong, key=bytes, raw=bytes)
+cpdef dict small_entries(object log, object first, object last)
+
+@cython.locals(key=bytes, entry=bytes, outcome=bytes)
+cpdef FoldedSlot stored_slot(object log, object reader, object slot)
+
+cdef bytes _present_payload(bytes key, bytes raw)
+
 @cython.locals(entry=bytes, outcome=bytes)
 cdef FoldedSlot _next_slot(object slot, object entries, object outcomes)
 
@@ -34,6 +45,17 @@ cdef bytes _payload(bytes key, bytes raw)
 
 @cython.locals(folded=FoldedSlot, collected=list)
 cpdef tuple read_on(object slots, tuple texts, object until, long long bytes_max, long long skipped_max)
+
+@cython.locals(
+    keys=tuple, rows=bytes, authors=tuple, folded=FoldedSlot, entry=bytes, key=bytes, changes=list,
+    bits=cython.int, index=Py_ssize_t, place=Py_ssize_t, row=Py_ssize_t, row_bytes=Py_ssize_t,
+    start=Py_ssize_t, size=Py_ssize_t, slot=cython.ulonglong, entry_slot=cython.ulonglong,
+    revision=cython.ulonglong,
+)
+cpdef tuple read_rows(
+    object summary, list places, dict entries, object log, unsigned long long after, unsigned long long until,
+    long long bytes_max, list picked,
+)
 
 @cython.locals(
     folded=FoldedSlot, collected=list, size=cython.longlong, work=cython.longlong, changes=Py_ssize_t

@@ -7,16 +7,17 @@ every event. Like ``plain``, this source is compiled if possible, with the types
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
+from struct import Struct
 from typing import Any, Final
 
 import msgpack
 
-from journal.commits import Commit, commits
+from journal.commits import Change, Commit, commits
 from journal.errors import RecordDamaged
 from journal.space.record import HEAD_BYTES
 from journal.storage import Reader
 from journal.storage.checksum import crc32
-from journal.storage.log import BALLOT_BYTES, GONE, LogStore, numbered_records
+from journal.storage.log import BALLOT_BYTES, GONE, LogStore
 from journal.storage.records import ACCEPTED, ENDED, OUTCOME, number_key, verify_checksum
 from journal.types import Revision, Slot
 
@@ -38,6 +39,16 @@ SKIP_BYTES: Final = 512
 """Skipping a slot costs as much as skipping this many more bytes of it."""
 RECORD_BYTES: Final = 256
 """Reading one more record of superseded versions costs as much as this many more bytes of it."""
+ROW: Final = Struct(">QQIIQQQH")
+"""A change in a ``Summary``: slot, revision, the value's start and size in the entry, lease, time, sequence,
+and the index of the client and label."""
+UNPLACED, DELETED = 0, 1
+"""In place of a start, where an entry has its header: the slot must be decoded, or there is no value."""
+SMALL_ENTRY_BYTES, SMALL_ENTRIES_MAX = 2048, 1024
+"""Limits on the mean size of the entries that are read in a row, and on their number."""
+ROW_BITS: Final = 16
+SKIPPED_DIVISOR: Final = 16
+"""An entry from which a value is cut counts as 1/N of its size."""
 _NO_RECORD: Final = b"", b""
 
 
@@ -75,7 +86,7 @@ def stored_slots(log: LogStore, reader: Reader, first: int, last: int) -> Genera
     They end early at a damaged one, and raise ``RecordDamaged`` if there was none before it.
     """
     entries = log.records(Slot(first), Slot(last))
-    outcomes = numbered_records(reader, OUTCOME, first, last)
+    outcomes = reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last + 1))
     folded = None
     try:
         for slot in range(first, last + 1):
@@ -88,6 +99,47 @@ def stored_slots(log: LogStore, reader: Reader, first: int, last: int) -> Genera
             raise
         return False
     return True
+
+
+def stored_entry(log: LogStore, slot: Any) -> bytes:
+    """Return the entry of a stored slot. Raises ``RecordDamaged``."""
+    key = ACCEPTED + slot.to_bytes(8, "big")
+    try:
+        return _present_payload(key, log.record(key))[BALLOT_BYTES:]
+    except RecordDamaged as error:
+        log.on_damage(error)
+        raise
+
+
+def small_entries(log: LogStore, first: Any, last: Any) -> dict[int, bytes]:
+    """Return the entries of stored slots from ``first`` to ``last``, up to a damaged one, and for as long as
+    they are small: reading a large one costs no more by itself."""
+    entries: dict[int, bytes] = {}
+    bytes_left = 8 * SMALL_ENTRY_BYTES
+    for key, raw in log.records(first, min(last, first + SMALL_ENTRIES_MAX)):
+        bytes_left += SMALL_ENTRY_BYTES - len(raw)
+        if bytes_left < 0 or len(key) != 9:
+            break
+        try:
+            entries[number_at(key, 1, 8)] = _payload(key, raw)[BALLOT_BYTES:]
+        except RecordDamaged:
+            break
+    return entries
+
+
+def stored_slot(log: LogStore, reader: Reader, slot: Any) -> FoldedSlot:
+    """Return a stored slot that made revisions. Raises ``RecordDamaged``."""
+    entry, key = stored_entry(log, slot), OUTCOME + slot.to_bytes(8, "big")
+    outcome = _present_payload(key, reader.get(key))
+    before: Any = number_at(outcome, 32, 8)
+    after: Any = number_at(outcome, 40, 8)
+    return FoldedSlot(slot, before + 1, after, entry, outcome)
+
+
+def _present_payload(key: bytes, raw: bytes | None) -> bytes:
+    if raw is None:
+        raise RecordDamaged(key, GONE)
+    return _payload(key, raw)
 
 
 def _next_slot(
@@ -135,6 +187,58 @@ def read_on(
     return collected, folded.last
 
 
+def read_rows(
+    summary: Any,
+    places: list[int],
+    entries: dict[int, bytes],
+    log: Any,
+    after: int,
+    until: int,
+    bytes_max: int,
+    picked: list[Commit],
+) -> tuple[Revision, int]:
+    """Append to ``picked`` the commits with the changes at the sorted ``places`` of a ``Summary``, after
+    revision ``after`` and up to ``until``. Stops after ``bytes_max``. Returns the last revision covered, and
+    the bytes left. Values are cut from ``entries``, or from those of ``log``, a ``log_index.FoldedLog``."""
+    keys, rows, authors = summary.keys, summary.rows, summary.authors
+    new, bits, row_bytes = tuple.__new__, ROW_BITS, ROW.size
+    index = entry_slot = 0
+    entry = b""
+    while index < len(places):
+        row = ((place := places[index]) >> bits) * row_bytes
+        slot, revision = number_at(rows, row, 8), number_at(rows, row + 8, 8)
+        if revision <= after:
+            index += 1
+        elif revision > until:
+            break
+        elif bytes_max <= 0:
+            return Revision(revision - 1), bytes_max
+        elif number_at(rows, row + 16, 4) == UNPLACED:
+            folded = log.slot_at(slot)
+            picked += [commit for commit in folded.decoded() if revision <= commit[0] <= until]
+            after, bytes_max = folded.last, bytes_max - folded.size
+        else:
+            time_ms, sequence = number_at(rows, row + 32, 8), number_at(rows, row + 40, 8)
+            client, label = authors[number_at(rows, row + 48, 2)]
+            changes = []
+            while index < len(places):
+                row = ((place := places[index]) >> bits) * row_bytes
+                if number_at(rows, row + 8, 8) != revision:
+                    break
+                start, size, value = number_at(rows, row + 16, 4), number_at(rows, row + 20, 4), None
+                if start != DELETED:
+                    if slot != entry_slot:
+                        entry, entry_slot = entries.get(slot) or log.entry_at(slot), slot
+                        bytes_max -= len(entry) // SKIPPED_DIVISOR
+                    value = entry[start : start + size]
+                key = keys[place - (place >> bits << bits)]
+                changes.append(new(Change, (key, value, number_at(rows, row + 24, 8))))
+                bytes_max -= 64 + len(key) + size
+                index += 1
+            picked.append(new(Commit, (revision, slot, time_ms, client, sequence, label, tuple(changes))))
+    return Revision(until), bytes_max
+
+
 def decode_some(slots: Iterable[FoldedSlot], until: int, work_max: int) -> tuple[list[Commit], int, int]:
     """Decode ``slots`` up to that of revision ``until``, or until ``work_max`` is done. Return their commits,
     the memory that those take, and the work."""
@@ -172,6 +276,7 @@ def pick(
     ``run`` lacks the first ``skipped`` commits of the run that the places refer to. Stops at its end, or
     after ``bytes_max``. Returns the next index and the bytes left.
     """
+    new = tuple.__new__  # twice as fast as the constructor of a named tuple
     bits = INDEX_BITS  # a C variable, if compiled
     while index < len(places) and bytes_max > 0:
         offset = (place := places[index]) >> bits
@@ -184,7 +289,7 @@ def pick(
             changes.append(change)
             bytes_max -= 64 + len(change[0]) + len(change[1] or b"")
             index += 1
-        picked.append(commit if len(changes) == len(whole) else Commit(*commit[:6], tuple(changes)))
+        picked.append(commit if len(changes) == len(whole) else new(Commit, (*commit[:6], tuple(changes))))
     return index, bytes_max
 
 

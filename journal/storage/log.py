@@ -232,7 +232,11 @@ class LogStore:
 
     def records(self, first: Slot, last: Slot) -> Iterator[tuple[bytes, bytes]]:
         """Return the stored records of the slots ``first`` to ``last``. The caller must verify them."""
-        return numbered_records(self._storage, ACCEPTED, first, last)
+        return self._storage.iterate(number_key(ACCEPTED, first), number_key(ACCEPTED, last + 1))
+
+    def record(self, key: bytes) -> bytes | None:
+        """Return one stored record, at a third of the cost of ``records``. The caller must verify it."""
+        return self._storage.get(key)
 
     def missing(self, slot: Slot) -> RecordDamaged:
         """Report to ``on_damage`` that the value of ``slot`` is missing, and return the error."""
@@ -254,15 +258,6 @@ class LogStore:
     def identifier(self, slot: Slot) -> Identifier | None:
         """Return the ballot and checksum recorded for the value of ``slot``; None if absent or corrupt."""
         return _readable_identifier(slot, self._storage.get(number_key(IDENTIFIER, slot)))
-
-
-def numbered_records(storage: Reader, family: bytes, first: int, last: int) -> Iterator[tuple[bytes, bytes]]:
-    """Return the records of ``family`` with the numbers ``first`` to ``last``."""
-    key = number_key(family, first)
-    if first != last:
-        return storage.iterate(key, number_key(family, last + 1))
-    raw = storage.get(key)  # a third of the cost of an iterator
-    return iter(() if raw is None else [(key, raw)])
 
 
 def read_value(storage: Reader, slot: Slot) -> bytes:

@@ -26,7 +26,7 @@ family     rest of the key             contents
 ``h``      last revision of a slot     versions superseded in that slot, with values in the log (``older``)
 ``m``      slot                        the keys that a recent slot changed
 ``r``      ``:``, a span's first key   the index of live keys, which is derived (``space.live``)
-``~``      last revision of a run      the keys that a run of small slots changed (``summaries``)
+``~``      last revision of a run      the commits of a run of small slots, by key (``summaries``)
 ``s``      client, slot, batch         verdicts kept for exactly-once deduplication
 ``l``      lease                       a lease
 ``b``      lease, key                  a key bound to a lease

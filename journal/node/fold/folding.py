@@ -156,7 +156,7 @@ class Folding:
             if proposed_at is not None:
                 counters.commit_s.observe(ended - proposed_at)
             self._writer.space(folded.writes, now)
-            if summary := self._summarizer.add(folded):
+            if summary := self._summarizer.add(entry.value, folded):
                 self._writer.space(summary, now)
             if folded.older_bytes:
                 self._writer.add_old_versions(folded.older_bytes)

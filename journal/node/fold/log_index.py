@@ -9,8 +9,8 @@ than the decoding, and a later reader that decodes those slots again has as much
 A lone reader that wants little *skims* instead, if it is the first to come that far: it decodes only the
 slots in whose bytes its keys' prefix occurs.
 
-Small slots are dear even to skim, so the node stores ``summaries`` of them. Where there is one, a reader that
-wants little reads only the slots that it names, and builds no index.
+Small slots are dear even to skim, so the node stores ``summaries`` of them. Where there is one, a reader gets
+its commits from it, reads only the entries that have its values, and builds no index.
 
 A reader advances in short *steps*. A step decodes about one stretch at most, but passes any number of cached
 ones. A reader that has passed many stops short of decoding more: otherwise each reader of a crowd would end
@@ -22,22 +22,31 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import chain, takewhile
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from journal.commits import Commit
 from journal.node.fold.summaries import RUN_SLOTS_MAX, Summaries, Summary, in_ranges
 from journal.node.fold.watches import Ranges
 from journal.offers import UINT64_MAX, prefix_range
-from journal.space.passes import INDEX_BITS, FoldedSlot, decode_some, keys_and_places, pick, read_on
+from journal.space.passes import (
+    INDEX_BITS,
+    FoldedSlot,
+    decode_some,
+    keys_and_places,
+    pick,
+    read_on,
+    read_rows,
+)
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
 from journal.util.lru import LruCache
 
 STRETCHES_BYTES_MAX: Final = 32 * 1024 * 1024
 DECODED_BYTES_MAX: Final = 64 * 1024 * 1024
+ENTRIES_BYTES_MAX: Final = 32 * 1024 * 1024
 LEAD_BYTES_MAX: Final = DECODED_BYTES_MAX // 3
 """A step decodes nothing after it has passed stretches of this decoded size."""
 STEP_WORK_MAX: Final = 6_000
@@ -49,13 +58,15 @@ SKIM_RANGES_MAX, SKIM_BYTES_MAX = 4, 1024 * 1024
 """Limits on the key ranges of a reader that skims, since each costs a search, and on what a step skips."""
 SKIMS_KEPT: Final = 64
 LOOKUP_DIVISOR: Final = 3
-"""A reader that wants over 1/N of a summary's changes reads all its slots in a row, which is cheaper."""
+"""If readers like this one together want over 1/N of a summary's changes, reading all entries is cheaper."""
+UNPLACED_DIVISOR: Final = 8
+"""They then do without a summary in which over 1/N of the changes need their slot decoded."""
 SUMMARY_BYTES_PER_WORK: Final = 800
 """So a step passes under a third of what the summaries' cache holds, and a crowd does not evict its own."""
 SEEK_WORK: Final = 16
 """The work of finding a summary or a single slot in storage."""
-KEY_BYTES, STRETCH_BYTES = 60, 600
-"""Python's memory overhead for a key in a stretch, and for a stretch."""
+KEY_BYTES, STRETCH_BYTES, ENTRY_BYTES = 60, 600, 120
+"""Python's memory overhead for a key in a stretch, for a stretch, and for a cached entry."""
 
 
 @dataclass(slots=True)
@@ -70,8 +81,12 @@ class Step:
     commits: list[Commit]
     work: int = 0
     passed_bytes: int = 0
-    is_alone: bool = False
-    """True if no other filtered reader is catching up."""
+    readers: int = 1
+    """The filtered readers that are catching up, with this one."""
+
+    @property
+    def is_alone(self) -> bool:
+        return self.readers == 1
 
     @property
     def is_over(self) -> bool:
@@ -147,26 +162,34 @@ def _pass_on(slots: Iterator[FoldedSlot], prefixes: tuple[bytes, ...], step: Ste
     step.last = min(last, step.until)
 
 
+class FoldedLog(Protocol):
+    """The folded slots that made revisions. Methods may raise ``RecordDamaged``."""
+
+    def slot_of(self, revision: Revision) -> Slot: ...
+
+    def slots_from(self, first: Slot, last: Slot | None) -> Iterator[FoldedSlot]: ...
+
+    def slot_at(self, slot: int) -> FoldedSlot: ...
+
+    def entry_at(self, slot: int) -> bytes: ...
+
+    def small_entries(self, first: int, last: int) -> dict[int, bytes]:
+        """Return those entries of summarized slots that are cheaper to read together."""
+        ...
+
+
 class LogIndex:
-    """Selects the commits that changed some key ranges.
+    """Selects the commits that changed some key ranges. The errors of ``log`` pass through."""
 
-    ``slots_from(first, last)`` yields the slots that made revisions; ``slot_of`` finds a revision's slot.
-    Their errors pass through.
-    """
-
-    def __init__(
-        self,
-        slots_from: Callable[[Slot, Slot | None], Iterator[FoldedSlot]],
-        slot_of: Callable[[Revision], Slot],
-        summaries: Summaries,
-    ) -> None:
+    def __init__(self, log: FoldedLog, summaries: Summaries) -> None:
+        self._log = log
         self._summaries = summaries
-        self._slots_from = slots_from
-        self._slot_of = slot_of
         self._firsts: list[Revision] = []  # of the stretches, sorted
         self._stretches: LruCache[Revision, _Stretch] = LruCache(STRETCHES_BYTES_MAX, self._forget)
         self._decoded: LruCache[tuple[int, int], list[Commit]] = LruCache(DECODED_BYTES_MAX)
         """The commits of stretches and of single slots, by their first and last slot."""
+        self._entries: LruCache[Revision, tuple[dict[int, bytes], int]] = LruCache(ENTRIES_BYTES_MAX)
+        """The small entries of summaries and their size, by first revision."""
         self._skimmed: deque[range] = deque(maxlen=SKIMS_KEPT)
         """The revisions that were skimmed last. Whoever else comes that way builds the index."""
 
@@ -208,7 +231,7 @@ class LogIndex:
     ) -> _Stretch | None:
         """Index the step's next slots, or advance a lone reader through them and return None."""
         first = Revision(step.last + 1)
-        slots = self._slots_from(self._slot_of(first), last_slot)
+        slots = self._log.slots_from(self._log.slot_of(first), last_slot)
         sample = _sample(slots) if step.is_alone and not wants_many else []
         slots = chain(sample, slots)
         is_skimmed = any(first in skimmed for skimmed in self._skimmed)
@@ -225,7 +248,7 @@ class LogIndex:
 
     def commit_at(self, revision: Revision, step: Step) -> Commit | None:
         """Return the commit of ``revision``; None if that takes decoding which ``step`` cannot afford."""
-        slot_commits = self._commits_of(self._slot_of(revision), step)
+        slot_commits = self._commits_of(self._log.slot_of(revision), step)
         return None if slot_commits is None else slot_commits[revision - slot_commits[0].revision]
 
     def _stretch_of(self, revision: Revision) -> _Stretch | None:
@@ -237,24 +260,33 @@ class LogIndex:
         del self._firsts[bisect_left(self._firsts, first)]
 
     def _skip(self, summary: Summary, ranges: Ranges, step: Step) -> bool:
-        """Advance ``step`` through ``summary`` by reading only the slots that may have changed ``ranges``,
-        as far as it can afford. Return False if reading them all is cheaper."""
-        slots = in_ranges(summary.keys, summary.slots, ranges)
-        if len(slots) * LOOKUP_DIVISOR > len(summary.keys):
+        """Advance ``step`` through ``summary`` by reading only the slots that changed ``ranges``, as far as
+        its bytes reach. Return False if decoding them all is cheaper."""
+        places = in_ranges(summary.keys, summary.places, ranges)
+        is_dense = len(places) * step.readers * LOOKUP_DIVISOR > len(summary.keys)
+        if is_dense and summary.unplaced * UNPLACED_DIVISOR > len(summary.keys):
             return False
-        if slots and step.last >= summary.first:
-            del slots[: bisect_left(slots, self._slot_of(Revision(step.last + 1)))]
-        for slot in dict.fromkeys(slots):
-            if (run := self._commits_of(slot, step)) is None:
-                return True
-            step.last = min(max(step.last, Revision(run[0].revision - 1)), step.until)
-            for commit in run[step.last + 1 - run[0].revision : max(step.until + 1 - run[0].revision, 0)]:
-                step.add(commit)
-            if step.is_over:
-                return True
-        step.last = min(summary.last, step.until)
+        last = min(summary.last, step.until)
+        if places:
+            entries = self._entries_of(summary, step) if is_dense or self._entries.get(summary.first) else {}
+            step.work += len(places) * (1 if len(entries) >= len(places) else SEEK_WORK)
+            last, step.bytes_left = read_rows(
+                summary, places, entries, self._log, step.last, last, step.bytes_left, step.commits
+            )
         step.work += SEEK_WORK + len(ranges) + summary.size // SUMMARY_BYTES_PER_WORK
+        step.last = last
         return True
+
+    def _entries_of(self, summary: Summary, step: Step) -> dict[int, bytes]:
+        """Return the small entries of ``summary``, which a crowd reads only once, and charge ``step``."""
+        if (cached := self._entries.get(summary.first)) is None:
+            entries = self._log.small_entries(summary.first_slot, summary.last_slot)
+            cached = entries, STRETCH_BYTES + sum(map(len, entries.values())) + ENTRY_BYTES * len(entries)
+            step.work += len(entries)
+            if not step.is_alone:
+                self._entries.put(summary.first, cached, cached[1])
+        step.passed_bytes += cached[1] * (DECODED_BYTES_MAX // ENTRIES_BYTES_MAX)
+        return cached[0]
 
     def _collect(self, stretch: _Stretch, ranges: Ranges, step: Step) -> None:
         """Advance ``step`` to the end of ``stretch``, or as far as it gets."""
@@ -279,7 +311,7 @@ class LogIndex:
     def _commits_of(self, slot: int, step: Step) -> list[Commit] | None:
         run = self._decoded.get((slot, slot))
         if run is None and step.may_decode:
-            run, _size = self._decode(self._slots_from(Slot(slot), Slot(slot)), 0, step)
+            run, _size = self._decode(iter([self._log.slot_at(slot)]), 0, step)
             step.work += SEEK_WORK
         return run
 

@@ -1,8 +1,10 @@
-"""Stored lists of the keys that runs of small slots changed, so that filtered readers can skip those slots.
+"""Stored indexes of runs of small slots, through which filtered readers get their changes and skip the rest.
 
 In a quiet journal each offer has a slot to itself, and merely passing a slot in the log costs more than
-decoding several changes. So the node stores one *summary* for each few hundred consecutive small slots. Large
-slots get none: they are cheap to read for their size, and summarizing them would slow a busy journal.
+decoding several changes. So the node stores one *summary* for each few hundred consecutive small slots: their
+commits, by key, with each value replaced by its place in the log. It also has the versions that their puts
+superseded, from which watches derive their events. Large slots get none: they are cheap to read for their
+size, and summarizing them would slow a busy journal.
 
 A summary is optional. Where one is missing or damaged, readers pass over the log (``log_index``). That
 includes the slots of the run that was open when the node stopped. It is deleted after its last slot.
@@ -10,46 +12,77 @@ includes the slots of the run that was open when the node stopped. It is deleted
 
 from __future__ import annotations
 
+import struct
 from array import array
-from bisect import bisect_left
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterable, Sequence
+from dataclasses import field
+from itertools import repeat
+from typing import Any, Final, cast
 
 import msgpack
 
+from journal.commits import Change, Commit, commits
 from journal.errors import RecordDamaged
-from journal.node.fold.watches import Ranges, mentioned_keys
+from journal.node.fold.watches import Ranges
 from journal.space import Folded, Space
+from journal.space.passes import DELETED, ROW, ROW_BITS, UNPLACED
+from journal.space.record import MODIFIED, VERSION, head_of
 from journal.storage import Write
 from journal.storage.records import NUMBER, SUMMARY, family_end, number_key, verify_checksum, with_checksum
 from journal.types import Revision, Slot
+from journal.util.lazy import dataclass
 from journal.util.lru import LruCache
 
-SMALL_SLOT: Final = 16
-"""A small slot has at most this many revisions, and this many keys."""
+SMALL_SLOT, LARGEST_SLOT = 8, 256
+"""Limits on the mean size of a run's slots, and on that of each: its revisions or its changes, if more."""
+SHARED_SLOT_BYTES_MAX: Final = 32 * 1024
+"""Limit on the bytes of a slot with several changes, since each reader of one of them reads it whole."""
 RUN_SLOTS_MIN: Final = 32
 """A shorter run costs less to read than its summary."""
-RUN_SLOTS_MAX, RUN_KEY_BYTES_MAX = 512, 256 * 1024
-CACHE_BYTES_MAX: Final = 16 * 1024 * 1024
-KEY_BYTES: Final = 48
-"""Python's memory overhead for a key in a summary."""
+RUN_SLOTS_MAX, RUN_TEXT_BYTES_MAX = 512, 256 * 1024
+"""A run ends at this many slots, or bytes of keys, clients and labels."""
+SOUGHT_BYTES: Final = 16
+"""A value is sought in its entry by this many bytes, since a search prepares for all of its text."""
+CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
+KEY_BYTES, AUTHOR_BYTES = 48, 150
+"""Python's memory overhead for a key in a summary, and for a client with its label."""
 
 
-class Summary(NamedTuple):
-    """The keys that the revisions ``first`` to ``last`` may have changed."""
+@dataclass(slots=True)
+class Summary:
+    """The changes of the revisions ``first`` to ``last``."""
 
     first: Revision
     last: Revision
     first_slot: Slot
-    keys: list[bytes]
-    """Sorted, with one entry for each slot that mentions the key."""
-    slots: array[int]
-    """The slot of each of ``keys``."""
+    last_slot: Slot
+    keys: tuple[bytes, ...]
+    """Sorted, with one entry for each change."""
+    places: array[int]
+    """For each of ``keys``: its index in ``rows`` and, in the low ``ROW_BITS``, its own index."""
+    rows: bytes
+    """A ``ROW`` for each change, in log order."""
+    authors: tuple[tuple[bytes, str], ...]
+    """The clients and labels to which the rows refer."""
+    unplaced: int
+    """The number of rows whose slot must be decoded."""
+    overwritten: bytes | list[list[Any]]
+    """The versions that puts superseded, by key. Three columns, packed until needed: key, end and head."""
     size: int
-    """The memory that it takes."""
+    """The memory that it may take."""
+
+    def heads_in(self, start: bytes, end: bytes) -> Iterable[tuple[tuple[bytes, int], bytes]]:
+        """Return the items of ``older.Heads`` for the live versions that puts superseded in a key range."""
+        if isinstance(self.overwritten, bytes):
+            self.overwritten = msgpack.unpackb(self.overwritten)
+        keys, ends, heads = cast("list[list[Any]]", self.overwritten)
+        low = bisect_left(keys, start)
+        high = bisect_left(keys, end, low)
+        return zip(zip(keys[low:high], ends[low:high]), heads[low:high]) if low < high else ()  # noqa: B905
 
 
-def in_ranges(keys: list[bytes], numbers: array[int], ranges: Ranges) -> list[int]:
+def in_ranges(keys: Sequence[bytes], numbers: array[int], ranges: Ranges) -> list[int]:
     """Return, sorted, the ``numbers`` that belong to those of the sorted ``keys`` that are in ``ranges``."""
     selected: list[int] = []
     for start, end in ranges:
@@ -59,45 +92,106 @@ def in_ranges(keys: list[bytes], numbers: array[int], ranges: Ranges) -> list[in
     return selected
 
 
+def _value_places(entry: bytes, changes: Iterable[Change]) -> list[tuple[int, int]] | None:
+    """Return the start and size of each value in ``entry``; None unless it spells them all out, in order."""
+    places, start = [], 0
+    for change in changes:
+        key, value, _lease = change
+        if type(change) is not Change:  # a row cannot say that the offer both put and deleted the key
+            return None
+        if value is None:
+            places.append((DELETED, 0))
+            continue
+        start = entry.find(value[:SOUGHT_BYTES], entry.find(key, start) + len(key))
+        if start <= DELETED or not entry.startswith(value, start):
+            return None
+        places.append((start, len(value)))
+        start += len(value)
+    return places
+
+
+@dataclass(slots=True)
+class _Run:
+    """The slots of a summary that is not stored yet. The fields are those of ``Summary``, in log order."""
+
+    first: Revision
+    first_slot: Slot
+    last: int = 0
+    last_slot: int = 0
+    chain: bytes = b""
+    keys: list[bytes] = field(default_factory=list)
+    rows: list[bytes] = field(default_factory=list)
+    authors: dict[tuple[bytes, str], int] = field(default_factory=dict)
+    unplaced: int = 0
+    overwritten: list[tuple[bytes, int, bytes]] = field(default_factory=list)
+    slots: int = 0
+    text_bytes: int = 0
+
+    def add_rows(self, slot_commits: list[Commit], places: list[tuple[int, int]] | None, count: int) -> None:
+        """Add the ``count`` changes of a slot, whose values are at ``places``."""
+        remaining = repeat((UNPLACED, 0)) if places is None else iter(places)
+        self.unplaced += count if places is None else 0
+        for revision, slot, time_ms, client, sequence, label, changes in slot_commits:
+            if (author := self.authors.get((client, label))) is None:
+                author = self.authors[client, label] = len(self.authors)
+                self.text_bytes += len(client) + len(label)
+            for key, _value, lease in changes:
+                self.rows.append(ROW.pack(slot, revision, *next(remaining), lease, time_ms, sequence, author))
+                self.keys.append(key)
+                self.text_bytes += len(key)
+
+    def record(self) -> Write:
+        order = sorted(range(len(self.keys)), key=self.keys.__getitem__)
+        places = [row << ROW_BITS | position for position, row in enumerate(order)]
+        columns = msgpack.packb([*zip(*sorted(self.overwritten), strict=True)] or [(), (), ()])
+        bounds = self.last, self.first_slot, self.last_slot, self.chain
+        tables = sorted(self.keys), places, b"".join(self.rows), [*self.authors], self.unplaced, columns
+        key = number_key(SUMMARY, self.last)
+        return key, with_checksum(key, NUMBER.pack(self.first) + msgpack.packb([*bounds, *tables]))
+
+
 class Summarizer:
-    """Collects the keys of the latest run of small slots."""
+    """Collects the changes of the latest run of small slots."""
 
     def __init__(self, space: Space) -> None:
         self._space = space
-        self._mentions: list[tuple[bytes, int]] = []  # a key, and its slot less the run's first
-        self._slots = self._key_bytes = 0
-        self._first = self._first_slot = self._last = self._last_slot = 0
-        self._chain = b""
+        self._run: _Run | None = None
+        self._credit = 0  # by how much the latest slots were smaller than ``SMALL_SLOT``
 
-    def add(self, folded: Folded) -> Sequence[Write]:
+    def add(self, entry: bytes, folded: Folded) -> Sequence[Write]:
         """Note the slot that was just folded. Return the summary to store, if a run ends."""
-        changed = self._space.changed.records
-        if folded.revision == folded.before:
+        revisions, changed = folded.revision - folded.before, self._space.changed.records
+        if not revisions:
             return ()
-        if folded.revision - folded.before > SMALL_SLOT or len(changed) > SMALL_SLOT:
+        size_max = min(self._credit + SMALL_SLOT, LARGEST_SLOT)
+        self._credit = 0
+        if len(entry) + len(folded.outcome) > SHARED_SLOT_BYTES_MAX:
+            size_max = 1
+        if revisions > size_max or len(changed) > size_max:  # known without decoding
             return self._finish()
-        keys = mentioned_keys(folded.batches, changed)
-        if len(keys) > SMALL_SLOT:
+        slot_commits = commits(folded.slot, entry, folded.outcome)
+        changes = [change for commit in slot_commits for change in commit.changes]
+        if len(changes) > size_max:
             return self._finish()
-        if not self._slots:
-            self._first, self._first_slot = folded.first_revision, folded.slot
-        for key in keys:
-            self._mentions.append((key, folded.slot - self._first_slot))
-            self._key_bytes += len(key)
-        self._slots += 1
-        self._last, self._last_slot, self._chain = folded.revision, folded.slot, folded.chain
-        return self._finish() if self._slots >= RUN_SLOTS_MAX or self._key_bytes >= RUN_KEY_BYTES_MAX else ()
+        self._credit = size_max - max(revisions, len(changes))
+        run = self._run = self._run or _Run(folded.first_revision, folded.slot)
+        try:
+            run.add_rows(slot_commits, _value_places(entry, changes), len(changes))
+        except struct.error:  # the fold accepts a time before 1970
+            self._run = None
+            return ()
+        for key, end, old in folded.superseded:
+            if old[VERSION] and (changed[key][VERSION] or changed[key][MODIFIED] > end):  # or it was deleted
+                run.overwritten.append((key, end, head_of(old)))
+        run.slots += 1
+        run.last, run.last_slot, run.chain = folded.revision, folded.slot, folded.chain
+        return self._finish() if run.slots >= RUN_SLOTS_MAX or run.text_bytes >= RUN_TEXT_BYTES_MAX else ()
 
     def _finish(self) -> Sequence[Write]:
-        mentions, slots = self._mentions, self._slots
-        self._mentions, self._slots, self._key_bytes = [], 0, 0
-        if slots < RUN_SLOTS_MIN or self._last <= self._space.slots.base:
+        run, self._run = self._run, None
+        if run is None or run.slots < RUN_SLOTS_MIN or run.last <= self._space.slots.base:
             return ()
-        mentions.sort()
-        keys, offsets = zip(*mentions, strict=True) if mentions else ((), ())
-        fields = [self._first_slot, self._last, self._last_slot, self._chain, keys, offsets]
-        key = number_key(SUMMARY, self._last)
-        return [(key, with_checksum(key, NUMBER.pack(self._first) + msgpack.packb(fields)))]
+        return [run.record()]
 
 
 class Summaries:
@@ -105,13 +199,16 @@ class Summaries:
 
     def __init__(self, space: Space) -> None:
         self._space = space
-        self._by_first: LruCache[Revision, Summary] = LruCache(CACHE_BYTES_MAX)
+        self._by_first: LruCache[Revision, Summary] = LruCache(CACHE_BYTES_MAX, self._forget)
+        self._firsts: list[Revision] = []  # of the cached ones, sorted
 
     def reaching(self, revision: Revision) -> Summary | None:
         """Return the summary that includes ``revision``, or else the next one, if there is a usable one."""
         if revision <= self._space.slots.base:  # no longer in the log, which the reader must be told
             return None
-        if (summary := self._by_first.get(revision)) is not None:
+        index = bisect_right(self._firsts, revision)
+        summary = self._by_first.get(self._firsts[index - 1]) if index else None
+        if summary is not None and revision <= summary.last:
             return summary
         for key, raw in self._space.reader.iterate(number_key(SUMMARY, revision), family_end(SUMMARY)):
             try:
@@ -124,11 +221,17 @@ class Summaries:
         [first] = NUMBER.unpack_from(payload)
         if (summary := self._by_first.get(first)) is not None:
             return summary
-        first_slot, last, last_slot, chain, keys, offsets = msgpack.unpackb(payload[NUMBER.size :])
+        fields = msgpack.unpackb(payload[NUMBER.size :], use_list=False)
+        last, first_slot, last_slot, chain, keys, places, rows, authors, unplaced, columns = fields
         # After a rollback, an earlier release leaves summaries in place, whatever it does to the log.
         if self._space.slots.chain_at(last_slot) != chain:
             return None
-        slots = array("Q", map(first_slot.__add__, offsets))
-        summary = Summary(first, last, first_slot, keys, slots, len(payload) + KEY_BYTES * len(keys))
-        self._by_first.put(first, summary, summary.size)
+        size = len(payload) + KEY_BYTES * len(keys) + AUTHOR_BYTES * len(authors) + 2 * len(columns)
+        tables = keys, array("Q", places), rows, authors, unplaced, columns
+        summary = Summary(first, last, first_slot, last_slot, *tables, size)
+        insort(self._firsts, first)
+        self._by_first.put(first, summary, size)
         return summary
+
+    def _forget(self, first: Revision) -> None:
+        del self._firsts[bisect_left(self._firsts, first)]

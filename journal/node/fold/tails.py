@@ -21,11 +21,11 @@ from journal.errors import InvalidRequest, Overloaded, RecordDamaged, RevisionCo
 from journal.limits import Limits
 from journal.node.fold.key_search import CHANGE_COST, KeySearch
 from journal.node.fold.log_index import LogIndex, Step
-from journal.node.fold.summaries import Summaries
+from journal.node.fold.summaries import RUN_SLOTS_MAX, Summaries
 from journal.node.fold.watches import Ranges, Watch, Watches
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
-from journal.space.passes import FoldedSlot, read_on, stored_slots
+from journal.space.passes import FoldedSlot, read_on, small_entries, stored_entry, stored_slot, stored_slots
 from journal.storage.log import LogStore
 from journal.types import Revision, Slot
 
@@ -55,6 +55,8 @@ class TailChunk(NamedTuple):
     first: Revision
     last: Revision
     commits: list[Commit]
+    readers: int = 1
+    """The filtered readers that were catching up when this one took it."""
 
 
 class TailHub:
@@ -77,7 +79,8 @@ class TailHub:
         self._published = space.revision
         """Revision up to which the watches have been notified."""
         self.watches = Watches()
-        self._index = self._new_index()
+        self.summaries = Summaries(space)
+        self._index = LogIndex(self, self.summaries)
         self._lagging: dict[Watch, KeySearch | bool] = {}
         """The filtered tails that are catching up. Each has its search, or whether it may begin one."""
         self._searched = 0
@@ -141,7 +144,7 @@ class TailHub:
         self._log = log
         self._recent.clear()
         self._recent_by_slot.clear()
-        self._index = self._new_index()
+        self._index = LogIndex(self, self.summaries)
         self._lagging = dict.fromkeys(self._lagging, False)
         self._recent_bytes = 0
         self._flushed = self._space.applied
@@ -271,10 +274,10 @@ class TailHub:
             chunk = self._read(after, until, bytes_max)
         else:
             self._lagging.setdefault(watch, True)
-            step = Step(after, after, until, bytes_max, [], is_alone=len(self._lagging) == 1)
+            step = Step(after, after, until, bytes_max, [], readers=len(self._lagging))
             if not (searches and self._search(watch, step)):
                 self._index.select(watch.ranges, step)
-            chunk = TailChunk(watch.first, step.last, step.commits)
+            chunk = TailChunk(watch.first, step.last, step.commits, step.readers)
         self.advance(watch, chunk.last)
         return chunk
 
@@ -282,7 +285,7 @@ class TailHub:
         """Advance ``step`` by the records of the watched keys; return False if the log's index is cheaper."""
         search = self._lagging[watch]
         if not isinstance(search, KeySearch) or search.through <= step.after:
-            if search is False or self._is_pass_cheap(watch.ranges, Revision(step.after + 1)):
+            if search is False or self._is_pass_cheap(watch, Revision(step.after + 1)):
                 return False
             search = KeySearch(self._space, watch.ranges, step.after)
         allowance = min((search.through - step.after) // 2 - self._searched, SEARCH_COST_MAX)
@@ -301,21 +304,24 @@ class TailHub:
         self._lagging[watch] = search
         return True
 
-    def _is_pass_cheap(self, ranges: Ranges, first: Revision) -> bool:
+    def _is_pass_cheap(self, watch: Watch, first: Revision) -> bool:
         """Return whether a tail at revision ``first`` should pass on without trying a search."""
         if self._index.covers(first):
             return True
-        wide = [(start, end) for start, end in ranges if end != start + b"\0"]
-        if not wide or not self._index.is_summarized(first):
-            return False
-        if len(wide) > FEW_RANGES_MAX:
-            return True
+        if watch.has_many_keys:
+            return self._space.revision - first <= RUN_SLOTS_MAX or self._index.is_summarized(first)
         # Summaries are so cheap that only a search of few keys can beat them.
+        wide = [(start, end) for start, end in watch.ranges if end != start + b"\0"]
+        if wide and self._index.is_summarized(first):
+            watch.has_many_keys = len(wide) > FEW_RANGES_MAX or self._has_many_keys(wide, first)
+        return watch.has_many_keys
+
+    def _has_many_keys(self, ranges: Ranges, first: Revision) -> bool:
         revision, versions = self._space.revision, self._space.versions
-        share = (revision - first) // (SUMMARIZED_PER_KEY * len(self._lagging) * len(wide))
+        share = (revision - first) // (SUMMARIZED_PER_KEY * len(self._lagging) * len(ranges))
         keys_max = min(max(share, FEW_KEYS_MIN), FEW_KEYS_MAX)
         try:
-            return any(versions.rows(*span, keys_max, since=revision)[1] is not None for span in wide)
+            return any(versions.rows(*span, keys_max, since=revision)[1] is not None for span in ranges)
         except RecordDamaged:
             return True
         finally:
@@ -392,11 +398,6 @@ class TailHub:
             position = low
         return position
 
-    def _new_index(self) -> LogIndex:
-        return LogIndex(
-            self._slots_from, lambda revision: self._space.slots.of_revision(revision), Summaries(self._space)
-        )
-
     def _read(self, after: Revision, until: Revision, bytes_max: int) -> TailChunk:
         first, last = Revision(after + 1), after
         collected: list[Commit] = []
@@ -405,12 +406,28 @@ class TailHub:
                 slot = self._recent[self._position_of(first)].slot
             else:
                 slot = self._space.slots.of_revision(first)
-            collected, last = read_on(self._slots_from(slot), (), until, bytes_max, 0)
+            collected, last = read_on(self.slots_from(slot), (), until, bytes_max, 0)
             del collected[: first - collected[0].revision]
             assert last > after, (after, self._space.revision)
         return TailChunk(first, last, collected)
 
-    def _slots_from(self, first: Slot, last: Slot | None = None) -> Iterator[FoldedSlot]:
+    # -- the index's side (``log_index.FoldedLog``) -----------------------------------
+
+    def slot_of(self, revision: Revision) -> Slot:
+        return self._space.slots.of_revision(revision)
+
+    def slot_at(self, slot: int) -> FoldedSlot:
+        """Return a slot that is known to have made revisions. Raises ``RecordDamaged``."""
+        return self._recent_by_slot.get(slot) or stored_slot(self._log, self._space.reader, slot)
+
+    def entry_at(self, slot: int) -> bytes:
+        recent = self._recent_by_slot.get(slot)
+        return stored_entry(self._log, slot) if recent is None else recent.entry
+
+    def small_entries(self, first: int, last: int) -> dict[int, bytes]:
+        return {} if self._recent and self._recent[0].slot <= first else small_entries(self._log, first, last)
+
+    def slots_from(self, first: Slot, last: Slot | None = None) -> Iterator[FoldedSlot]:
         """Yield the folded slots from ``first`` to ``last`` that made revisions. They end early at a damaged
         one, and raise ``RecordDamaged`` if there was none before it."""
         last = last or self._space.applied

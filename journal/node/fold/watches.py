@@ -28,7 +28,7 @@ Ranges = Sequence[tuple[bytes, bytes]]
 class Watch:
     """One tail's subscription. The tail calls ``take``, sends the commits, then calls ``delivered``."""
 
-    __slots__ = ("_delivering", "_wake", "first", "interest", "ranges")
+    __slots__ = ("_delivering", "_wake", "first", "has_many_keys", "interest", "ranges")
 
     def __init__(
         self, interest: Interest, wake: Callable[[], None], first: Revision, ranges: Ranges = ()
@@ -38,6 +38,8 @@ class Watch:
         """The key ranges that the tail needs, within ``interest``; empty if it needs every commit."""
         self.first: Revision | None = first
         """First revision that may affect the tail and has not been taken; None if there is none."""
+        self.has_many_keys = False
+        """True once its ranges are known to have too many keys for a search to beat the log's summaries."""
         self._wake = wake
         self._delivering: Revision | None = None
 
@@ -113,7 +115,7 @@ class Watches:
         first = folded.first_revision
         notified = len(self._of_everything)
         if self._by_length or self._by_key:
-            keys = mentioned_keys(folded.batches, changed)
+            keys = _keys(folded.batches, changed)
             for key in sorted(self._by_key.keys() & keys):
                 notified += len(self._by_key[key])
                 for watch in self._by_key[key]:
@@ -129,7 +131,7 @@ class Watches:
         return notified
 
 
-def mentioned_keys(batches: Sequence[Any], changed: Iterable[bytes]) -> set[bytes]:
+def _keys(batches: Sequence[Any], changed: Iterable[bytes]) -> set[bytes]:
     """Return a superset of the keys that a slot's commits mention. That includes a key which one offer put
     and then deleted: the fold reports no change for it, so it is taken from the offer."""
     keys = set(changed)

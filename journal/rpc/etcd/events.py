@@ -4,8 +4,9 @@ A commit lacks the version, the create revision and the previous value that an e
 ways to find them:
 
 * *In bulk.* Storage has the superseded versions in the order of the revisions that superseded them. A watch
-  that receives a good part of the log reads them in one pass beside it, and looks up no key. Its events then
-  cost so little that none is cached. This gives no previous values.
+  that receives a good part of the log reads them in one pass beside it, and looks up no key. Among small
+  slots it takes them from the ``summaries``. Its events then cost so little that none is cached. This gives
+  no previous values.
 * *By key.* Looking up an old version takes several reads. So each event is built and encoded once for all
   watches, and a watch that catches up derives a key's event from the one before.
 
@@ -16,10 +17,12 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Generator, Iterator
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from journal.commits import Change, Commit, Interest
 from journal.errors import RecordDamaged, RevisionCompacted
+from journal.node.fold.summaries import Summaries
 from journal.node.fold.tails import TailChunk
 from journal.rpc.etcd import encoding, keys
 from journal.rpc.etcd.errors import over_limit
@@ -54,9 +57,13 @@ SCATTERED_SLOTS, SCATTERED_REVISIONS = 2, 2
 """A lookup for each put beats that read with more slots a put, and no more revisions a slot, than these."""
 SCATTERED_PUTS_MAX: Final = 2_000
 """Limit on the puts of such a chunk, since building does not pause between their lookups."""
+SUMMARY_REVISIONS: Final = 64
+"""Summaries beat both if the watches that catch up need one put of this many revisions."""
 BULK_PAUSE_EVENTS: Final = 512
 BULK_PIECES: Final = 64
 """The events that are built in bulk are handed on in pieces, this many to a full response."""
+_REVISION: Final = itemgetter(0)
+"""Of a commit."""
 
 
 class WatchSpec(NamedTuple):
@@ -187,8 +194,9 @@ def _puts_of(commits: list[Commit], span: keys.Span) -> list[tuple[bytes, int]]:
 class Events:
     """Builds the events of all watches of a node."""
 
-    def __init__(self, space: Space) -> None:
+    def __init__(self, space: Space, summaries: Summaries) -> None:
         self._space = space
+        self._summaries = summaries
         # Two generations, so that a hit needs no bookkeeping. The key is revision, key and ``prev_kv``.
         self._young: dict[tuple[int, bytes, bool], bytes] = {}
         self._old: dict[tuple[int, bytes, bool], bytes] = {}
@@ -230,7 +238,7 @@ class Events:
         commits = chunk.commits
         # A watch that is deriving previous values from earlier events would lose track of them.
         is_deriving = prev_kv and self._latest.get((wanted.span, prev_kv, seen)) is not None
-        if not is_deriving and (heads := self._superseded(wanted, commits)) is not None:
+        if not is_deriving and (heads := self._superseded(wanted, commits, chunk.readers)) is not None:
             if done := (yield from _in_bulk(wanted, commits, heads)):
                 seen, commits = commits[done - 1].revision, commits[done:]
             del heads
@@ -266,7 +274,7 @@ class Events:
         if latest and latest.records and latest.size <= LATEST_BYTES_MAX:
             self._latest.put((wanted.span, prev_kv, seen), latest, latest.size)
 
-    def _superseded(self, wanted: WatchSpec, commits: list[Commit]) -> Heads | None:
+    def _superseded(self, wanted: WatchSpec, commits: list[Commit], readers: int) -> Heads | None:
         """Return the versions that the puts of ``commits`` superseded; None to build the events by key."""
         count, puts, size = encoding.measure(commits, *wanted.span)
         if not 0 < count <= BULK_EVENTS_MAX:
@@ -276,16 +284,45 @@ class Events:
             return None
         if not puts:
             return {}
-        if puts + size // WORK_BYTES < BULK_WORK_MIN:
-            return None
-        samples = commits[0], commits[len(commits) // 2], commits[-1]
-        if all(self._is_cached(commit, wanted.prev_kv) for commit in samples):
-            return None  # another watch has built these events by key, and may have tried this read
+        heads, gaps = Heads(), [commits]
+        if BULK_WORK_MIN <= last - first <= SUMMARY_REVISIONS * puts * readers:
+            heads, gaps = self._from_summaries(wanted.span, commits)
+        if gaps and len(gaps[0]) == len(commits):
+            if puts + size // WORK_BYTES < BULK_WORK_MIN:
+                return None
+            samples = commits[0], commits[len(commits) // 2], commits[-1]
+            if all(self._is_cached(commit, wanted.prev_kv) for commit in samples):
+                return None  # another watch has built these events by key, and may have tried this read
         bytes_max = min(BULK_EVENT_BYTES * count + 2 * size, BULK_BYTES_MAX)
+        for gap in gaps:
+            if (more := self._from_history(wanted, gap, bytes_max // len(gaps))) is None:
+                return None
+            heads.update(more)
+        return heads
+
+    def _from_summaries(self, span: keys.Span, commits: list[Commit]) -> tuple[Heads, list[list[Commit]]]:
+        """Return what summaries have of the superseded versions, and the runs of commits that they omit."""
+        heads, gaps = Heads(), []
+        index, revision, bytes_left = 0, commits[0].revision, BULK_BYTES_MAX
+        while index < len(commits) and bytes_left > 0:
+            summary = self._summaries.reaching(revision)
+            if summary is None or summary.first > commits[-1].revision:
+                break
+            if summary.first > commits[index].revision:
+                gaps.append(commits[index : bisect_left(commits, summary.first, index, key=_REVISION)])
+            heads.update(summary.heads_in(*span))
+            revision, bytes_left = Revision(summary.last + 1), bytes_left - summary.size
+            index = bisect_left(commits, revision, index, key=_REVISION)
+        return heads, [*gaps, commits[index:]] if index < len(commits) else gaps
+
+    def _from_history(self, wanted: WatchSpec, commits: list[Commit], bytes_max: int) -> Heads | None:
+        versions, puts = self._space.versions, encoding.measure(commits, *wanted.span)[1]
         try:
+            if not puts:
+                return {}
             if not wanted.prev_kv and _is_scattered(commits, puts):
-                return self._space.versions.superseded_by(_puts_of(commits, wanted.span), bytes_max)
-            return self._space.versions.superseded_between(first, last, bytes_max)
+                return versions.superseded_by(_puts_of(commits, wanted.span), bytes_max)
+            return versions.superseded_between(commits[0].revision, commits[-1].revision, bytes_max)
         except RecordDamaged:  # perhaps of a key that the watch does not need
             return None
 

@@ -72,7 +72,7 @@ class Watches:
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
         self.count = 0
-        self.events = Events(backend.node.space)
+        self.events = Events(backend.node.space, backend.node.tails.summaries)
         self.runs: Runs[Response] = Runs(backend.node.tails, backend.node.space)
 
     async def serve(self, conversation: BidiStream, needs_leader: bool) -> None:

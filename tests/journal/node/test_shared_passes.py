@@ -60,13 +60,13 @@ class Journal:
         self.world.crash()
         self.space = self.world.space
         self.hub = TailHub(self.space, LogStore(self.world.storage, LIMITS), self._limits)
-        self.events, self.summarizer = Events(self.space), Summarizer(self.space)
+        self.events, self.summarizer = Events(self.space, self.hub.summaries), Summarizer(self.space)
 
-    def offer(self, *offers: Offer) -> None:
-        folded = self.world.fold(value := entry(batch(*offers)))
+    def offer(self, *offers: Offer, **options) -> None:
+        folded = self.world.fold(value := entry(batch(*offers, **options)))
         self.commits += commits(folded.slot, value, folded.outcome)
         if self._summarizes:
-            self.world.pending[-1][1].extend(self.summarizer.add(folded))
+            self.world.pending[-1][1].extend(self.summarizer.add(value, folded))
         self.hub.publish(AcceptedValue(folded.slot, Ballot.ZERO, value), folded)
 
     def flush(self) -> None:
@@ -188,6 +188,10 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (log_index, "SKIM_BYTES_MAX", [0, 10**6]),
         (log_index, "LOOKUP_DIVISOR", [0, 3]),
         (events, "SCATTERED_SLOTS", [0, 2]),
+        (events, "SUMMARY_REVISIONS", [0, 64, 64]),
+        (events, "BULK_BYTES_MAX", [2000, 10**6, 10**6]),
+        (log_index, "UNPLACED_DIVISOR", [0, 8]),
+        (log_index, "ENTRIES_BYTES_MAX", [1, 10**6]),
         (tails, "FEW_KEYS_MIN", [1, 8]),
         (summaries, "SMALL_SLOT", [2, 16]),
         (summaries, "RUN_SLOTS_MIN", [1, 3]),

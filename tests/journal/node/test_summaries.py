@@ -4,21 +4,25 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import msgpack
 import pytest
 
 from journal.commits import interest
-from journal.errors import RevisionCompacted
+from journal.entries import unpack_offers
+from journal.errors import RecordDamaged, RevisionCompacted
 from journal.node.fold import log_index, summaries, tails
-from journal.offers import Delete, DeleteRange, Offer, Put
-from journal.rpc.etcd import keys
+from journal.offers import Adjust, Delete, DeleteRange, Offer, Put
+from journal.rpc.etcd import events, keys
 from journal.rpc.etcd.events import WatchSpec
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import older, passes
-from journal.storage.records import SUMMARY, family_end, number_key, number_of
+from journal.storage.log import LogStore
+from journal.storage.records import ACCEPTED, SUMMARY, family_end, number_key, number_of
 from tests.journal.node.cluster import running
 from tests.journal.node.test_disk import OFTEN, damage, fill, keys_of, storage_of
 from tests.journal.node.test_shared_passes import EtcdWatch, Journal, restarted
 from tests.journal.node.test_snapshots import SMALL, compact, load, trimmed
+from tests.journal.space.world import batch, entry
 
 RUN = 40
 OWN = list(range(10, 201, 10))
@@ -34,16 +38,20 @@ def short_runs(monkeypatch):
 
 @pytest.fixture
 def slots_read(monkeypatch) -> list[int]:
-    """The slots that tails take from the log, whether or not they decode them."""
-    slots = []
+    """The slots whose entries are read from storage, one by one or in a row."""
+    slots, record, records = [], LogStore.record, LogStore.records
 
-    def recording(*arguments):
-        for folded in passes.stored_slots(*arguments):
-            slots.append(folded.slot)
-            yield folded
-        return True
+    def one(log, key):
+        slots.append(number_of(key))
+        return record(log, key)
 
-    monkeypatch.setattr(tails, "stored_slots", recording)
+    def several(log, first, last):
+        for key, raw in records(log, first, last):
+            slots.append(number_of(key))
+            yield key, raw
+
+    monkeypatch.setattr(LogStore, "record", one)
+    monkeypatch.setattr(LogStore, "records", several)
     return slots
 
 
@@ -61,15 +69,88 @@ def stored(storage) -> list[int]:
     return [number_of(key) for key, _raw in storage.iterate(SUMMARY, family_end(SUMMARY))]
 
 
-@pytest.mark.parametrize("readers", [1, 2, 20])
 @pytest.mark.parametrize("searches", [False, True])
-def test_narrow_readers_read_only_their_slots_and_do_not_search(monkeypatch, slots_read, readers, searches):
+def test_narrow_reader_reads_only_its_entries_and_neither_searches_nor_decodes(
+    monkeypatch, slots_read, searches
+):
     journal = quiet()
     monkeypatch.setattr(tails, "FEW_KEYS_MIN", 4)
     monkeypatch.setattr(tails.KeySearch, "scan", None)
-    watches = [journal.watch([b"etcd/own/"], after=25) for _ in range(readers)]
-    assert journal.catch_up(watches, searches=searches) == ([OWN[2:]] * readers, readers)
+    monkeypatch.setattr(passes, "commits", None)
+    assert journal.catch_up([journal.watch([b"etcd/own/"], after=25)], searches=searches) == ([OWN[2:]], 1)
     assert slots_read == OWN[2:]
+
+
+def test_watch_counts_its_keys_once_and_does_not_search_the_slots_after_the_last_summary(monkeypatch):
+    journal = quiet(210)
+    monkeypatch.setattr(log_index, "STEP_WORK_MAX", 1)
+    monkeypatch.setattr(journal.space.versions, "rows", rows := Mock(wraps=journal.space.versions.rows))
+    assert len(journal.catch_up([journal.watch([b"etcd/else/"])], searches=True)[0][0]) == 189
+    assert rows.call_count == 1
+
+
+def test_crowd_reads_each_entry_once_and_decodes_none(monkeypatch, slots_read):
+    journal = quiet()
+    monkeypatch.setattr(passes, "commits", None)
+    assert journal.catch_up([journal.watch([b"etcd/own/"]) for _ in range(20)])[0] == [OWN] * 20
+    assert slots_read == list(range(1, 201))
+
+
+def test_crowd_shares_the_decoding_of_values_that_the_fold_computed(monkeypatch):
+    journal = Journal(summarizes=True)
+    journal.offer(Offer((Put(b"key", b"\x80"),)))
+    for _ in range(RUN - 1):
+        journal.offer(Offer((Adjust(b"key", {"count": 1}),)))
+    journal.restart()
+    monkeypatch.setattr(passes, "commits", decode := Mock(wraps=passes.commits))
+    assert journal.catch_up([journal.watch([b"key"]) for _ in range(3)])[0] == [list(range(1, RUN + 1))] * 3
+    assert decode.call_count == RUN
+
+
+def test_crowd_does_not_read_large_entries_in_a_row(slots_read):
+    journal = Journal(summarizes=True)
+    for slot in range(RUN):
+        journal.offer(Offer((Put(b"%d" % (slot % 10), bytes(30_000)),)))
+    journal.restart()
+    journal.catch_up([journal.watch([b"1"]) for _ in range(4)])
+    assert set(slots_read) == {1, 2, 12, 22, 32}
+
+
+@pytest.mark.parametrize("readers", [1, 20])
+def test_reader_stops_at_a_damaged_entry_that_it_needs_and_at_no_other(readers):
+    journal = quiet()
+    journal.world.storage.write_now(
+        [(number_key(ACCEPTED, slot), b"garbage") for slot in (15, 50)], sync=True
+    )
+    journal.hub._log.on_damage = on_damage = Mock()
+    watches = [journal.watch([b"etcd/own/"]) for _ in range(readers)]
+    assert [commit.revision for commit in journal.hub.take(watches[0], 1 << 18, until=49).commits] == OWN[:4]
+    with pytest.raises(RecordDamaged):
+        journal.hub.take(watches[0], 1 << 18)
+    assert on_damage.call_args.args[0].key == number_key(ACCEPTED, 50)
+
+
+def test_commits_are_those_of_the_log_even_if_a_value_begins_like_an_earlier_text():
+    journal, text = Journal(summarizes=True), b"0123456789abcdef"
+    for slot in range(RUN):
+        puts = Put(b"key", text + b"!", 0), Put(b"empty", b"")
+        journal.offer(
+            Offer(puts, reads=(b"key", text + b"?"), at=slot, label=f"label {slot % 3}")
+            if slot % 9 == 0
+            else Offer(puts[:1], label="plain"),
+            client=b"client %d" % (slot % 2),
+            first=slot,
+        )
+    journal.restart()
+    assert stored(journal.world.storage) == [RUN]
+    assert journal.hub.take(journal.watch([b"e", b"k"]), 1 << 18).commits == journal.commits
+
+
+def test_entry_from_before_1970_is_left_out():
+    journal = quiet(0)
+    _time_ms, batches = unpack_offers(entry(batch(Offer((Put(b"key", b""),)))))
+    value = b"\x01" + msgpack.packb([-1, batches])
+    assert journal.summarizer.add(value, journal.world.fold(value)) == ()
 
 
 def test_crowd_reads_each_summary_once(monkeypatch):
@@ -111,7 +192,7 @@ def test_lone_reader_that_wants_most_slots_samples_nothing_and_fills_no_cache(mo
     journal = quiet()
     monkeypatch.setattr(log_index, "_sample", None)
     assert len(journal.catch_up([journal.watch([b"etcd/else/"])])[0][0]) == 180
-    assert not journal.hub._index._decoded.bytes
+    assert not journal.hub._index._decoded.bytes and not journal.hub._index._entries.bytes
 
 
 @pytest.mark.parametrize("readers", [1, 2])
@@ -119,23 +200,35 @@ def test_slots_that_a_restart_left_without_a_summary_are_read_up_to_the_next_one
     journal = quiet(175, restart_at=55)
     assert stored(journal.world.storage) == [40, 95, 135, 175]
     assert journal.catch_up([journal.watch([b"etcd/own/"]) for _ in range(readers)])[0][-1] == OWN[:17]
-    assert slots_read == sorted({*OWN[:17], *range(41, 56)})
+    assert set(slots_read) == {*OWN[:17], *range(41, 56)}
 
 
-def test_large_slots_and_short_runs_get_no_summary():
-    journal, many = Journal(summarizes=True), [Put(b"%d" % key, b"") for key in range(17)]
-    come_and_go = Offer((*[Put(b"x%d" % key, b"") for key in range(17)], DeleteRange(b"x", b"y")))
-    large = [[Offer(tuple(many))], [Offer((many[0],))] * 17, [come_and_go]]
-    for run, offers in zip((3, 4, 5), large, strict=True):
-        for _ in range(run):
-            journal.offer(Offer((many[1],)))
-        journal.offer(*offers)
+MANY = [Put(b"x%d" % key, b"") for key in range(50)]
+
+
+@pytest.mark.parametrize(
+    ("small_slots", "offers", "summarized"),
+    [
+        (3, [Offer(tuple(MANY))], []),
+        (4, [Offer(tuple(MANY))], [4]),
+        (4, [Offer((MANY[0],))] * 50, [4]),
+        (4, [Offer((*MANY, DeleteRange(b"x", b"y")))], [4]),
+        (4, [Offer((Put(b"a", bytes(40_000)), Put(b"b", b"")))], [4]),
+        (RUN - 1, [Offer((Put(b"a", bytes(40_000)),))], [RUN]),
+        (RUN - 1, [Offer(tuple(MANY))], [RUN]),
+    ],
+)
+def test_slot_ends_a_run_if_it_is_too_large_for_those_before(small_slots, offers, summarized):
+    journal = quiet(0)
+    for _ in range(small_slots):
+        journal.offer(Offer((Put(b"small", b""),)))
+    journal.offer(*offers)
     journal.flush()
-    assert stored(journal.world.storage) == [8, 30]
+    assert stored(journal.world.storage) == summarized
 
 
 def test_run_of_long_keys_ends_early(monkeypatch):
-    monkeypatch.setattr(summaries, "RUN_KEY_BYTES_MAX", 99)
+    monkeypatch.setattr(summaries, "RUN_TEXT_BYTES_MAX", 99)
     assert stored(quiet(9).world.storage) == [9]
 
 
@@ -163,8 +256,9 @@ def test_reader_is_told_that_the_log_begins_within_a_summary():
         journal.catch_up([journal.watch([b"none"])])
 
 
+@pytest.mark.parametrize("from_summaries", [False, True])
 @pytest.mark.parametrize("then_deleted", [False, True])
-def test_narrow_watch_looks_up_only_what_its_puts_superseded(monkeypatch, then_deleted):
+def test_narrow_watch_looks_up_only_what_its_puts_superseded(monkeypatch, then_deleted, from_summaries):
     journal = quiet(400, restart_at=200)  # values from before a restart are stored whole when overwritten
     if then_deleted:
         journal.offer(Offer((DeleteRange(b"etcd/own/", b"etcd/own0"),)))
@@ -176,6 +270,10 @@ def test_narrow_watch_looks_up_only_what_its_puts_superseded(monkeypatch, then_d
     with monkeypatch.context() as patch:
         patch.setattr(journal.space.versions, "current", None)
         patch.setattr(journal.space.versions, "superseded_between", None)
+        if from_summaries:
+            patch.setattr(journal.space.versions, "superseded_by", None)
+        else:
+            patch.setattr(events, "SUMMARY_REVISIONS", 0)
         (response,) = filter(None, journal.events.responses(spec, Mock(revision=0), chunk))
     checker.check(pb.WatchResponse.FromString(b"".join(response.events)).events, 400)
 
@@ -205,7 +303,7 @@ def test_run_that_is_trimmed_before_it_ends_gets_no_summary():
     for _ in range(9):
         journal.offer(Offer((Put(b"key", b""),)))
     journal.space.slots.base = 9
-    journal.offer(*[Offer((Put(b"other", b""),))] * 17)
+    journal.offer(*[Offer((Put(b"other", b""),))] * 99)
     journal.flush()
     assert stored(journal.world.storage) == []
 
