@@ -1,4 +1,4 @@
-"""Rows of ``aged-etcd``: one reader catches up with a backlog that was written one offer at a time.
+"""Rows of ``aged-etcd``: readers catch up with a backlog that was written one offer at a time.
 
 That is the dearest backlog for Synod, since each change has a slot of its own. Our nodes are restarted before
 each row, and each serves one round, so nothing is cached. etcd has no such cache, and keeps running.
@@ -6,7 +6,7 @@ each row, and each serves one round, so nothing is cached. etcd has no such cach
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import islice
 from typing import Any, NamedTuple
@@ -29,25 +29,29 @@ GROUPS = 100
 """The changes go to this many groups of keys in turn."""
 REWRITES = 5
 VALUE_BYTES = 256
-ALL, TENTH, HUNDREDTH = b"backlog/", b"backlog/9", b"backlog/99"
+ALL, HUNDREDTH = b"backlog/", b"backlog/99"
 
 
 class Reader(NamedTuple):
     name: str
-    prefix: bytes
+    prefixes: Sequence[bytes]
+    """One for each reader. Watches share a stream."""
     is_tail: bool = False
     """Ours is a tail, and etcd's a watch."""
     prev_kv: bool = False
 
 
+TENTHS = [b"%b%d" % (ALL, digit) for digit in range(10)]
 READERS = (
-    Reader("a watch", ALL),
-    Reader("a watch with prev_kv", ALL, prev_kv=True),
-    Reader("a tail", ALL, is_tail=True),
-    Reader("a watch of 10 %", TENTH),
-    Reader("a tail of 10 %", TENTH, is_tail=True),
-    Reader("a watch of 1 %", HUNDREDTH),
-    Reader("a tail of 1 %", HUNDREDTH, is_tail=True),
+    Reader("a watch", [ALL]),
+    Reader("a watch with prev_kv", [ALL], prev_kv=True),
+    Reader("a tail", [ALL], is_tail=True),
+    Reader("a watch of 10 %", TENTHS[-1:]),
+    Reader("a tail of 10 %", TENTHS[-1:], is_tail=True),
+    Reader("a watch of 1 %", [HUNDREDTH]),
+    Reader("a tail of 1 %", [HUNDREDTH], is_tail=True),
+    Reader("ten watches of 10 %", TENTHS),
+    Reader("ten tails of 10 %", TENTHS, is_tail=True),
 )
 
 
@@ -70,7 +74,7 @@ async def backlog_rows(
         ends = [await trio.to_thread.run_sync(_write, members[0], method, requests) for members in sides]
         for reader in READERS:
             for count in sorted({short, offers}):
-                title = f"{reader.name} catches up with {count:,} lone {what}"
+                title = f"{count:,} lone {what}, to {reader.name}"
                 result = Result("aged-etcd", title, "ms CPU", COST_MAX, more_is_better=False, load="grpcio")
                 changed = [request.key for request in requests[-count:]]
                 await restart()
@@ -91,11 +95,16 @@ async def _catch_up(member: Member, reader: Reader, end: int, keys: list[bytes])
     """Return the CPU time for reading the revisions up to ``end`` that changed ``keys``, one each."""
 
     def receive(keys: list[bytes]) -> None:
-        expected = [key for key in keys if key.startswith(reader.prefix)]
+        expected = [[key for key in keys if key.startswith(prefix)] for prefix in reader.prefixes]
         with ExitStack() as stack:
-            changed = (_tail if reader.is_tail else _watch)(member, reader, end - len(keys), stack)
-            if [*islice(changed, len(expected))] != expected:
-                raise RuntimeError(f"{reader.name} at {member.endpoint} got other keys than were changed")
+            if reader.is_tail:
+                tails = [_tail(member, prefix, end - len(keys), stack) for prefix in reader.prefixes]
+                received = [[*islice(tail, len(own))] for tail, own in zip(tails, expected, strict=True)]
+            else:
+                changed = [*islice(_watch(member, reader, end - len(keys), stack), sum(map(len, expected)))]
+                received = [[key for key in changed if key.startswith(prefix)] for prefix in reader.prefixes]
+        if received != expected:
+            raise RuntimeError(f"{reader.name} at {member.endpoint} got other keys than were changed")
 
     await trio.to_thread.run_sync(member.revision)
     await trio.to_thread.run_sync(receive, keys[-1:])  # connects, and has the node import what it needs
@@ -103,25 +112,22 @@ async def _catch_up(member: Member, reader: Reader, end: int, keys: list[bytes])
 
 
 def _watch(member: Member, reader: Reader, after: int, stack: ExitStack) -> Iterator[bytes]:
-    start, end = prefix_range(reader.prefix)
-    create = pb.WatchCreateRequest(
-        key=start,
-        range_end=end,
-        start_revision=after + 1,
-        prev_kv=reader.prev_kv,
-    )
-    return member.watch([create], stack)
+    creates = [
+        pb.WatchCreateRequest(key=start, range_end=end, start_revision=after + 1, prev_kv=reader.prev_kv)
+        for start, end in map(prefix_range, reader.prefixes)
+    ]
+    return member.watch(creates, stack)
 
 
-def _tail(member: Member, reader: Reader, after: int, stack: ExitStack) -> Iterator[bytes]:
+def _tail(member: Member, prefix: bytes, after: int, stack: ExitStack) -> Iterator[bytes]:
+    """Open a tail until ``stack`` ends; return the keys of its changes."""
     tail: Any = member.channel.unary_stream(
         "/synod.journal.v1.Journal/Tail",
         journal_pb2.TailRequest.SerializeToString,
         journal_pb2.TailMessage.FromString,
     )
-    request = journal_pb2.TailRequest(after=after, prefixes=[PREFIX + reader.prefix], packed=True)
+    request = journal_pb2.TailRequest(after=after, prefixes=[PREFIX + prefix], packed=True)
     messages = tail(request, timeout=TIMEOUT_S)
     stack.callback(messages.cancel)
-    for message in messages:
-        for *_, changes in msgpack.unpackb(message.packed) if message.packed else ():
-            yield from (key.removeprefix(PREFIX) for key, _value, _lease in changes)
+    commits = (commit for message in messages if message.packed for commit in msgpack.unpackb(message.packed))
+    return (key.removeprefix(PREFIX) for *_, changes in commits for key, _value, _lease in changes)
