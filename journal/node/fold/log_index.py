@@ -28,7 +28,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
 from journal.commits import Commit
-from journal.node.fold.summaries import RUN_SLOTS_MAX, Summaries, Summary, in_ranges
+from journal.node.fold.summaries import Summaries, Summary, in_ranges
 from journal.node.fold.watches import Ranges
 from journal.offers import UINT64_MAX, prefix_range
 from journal.space.passes import (
@@ -196,11 +196,6 @@ class LogIndex:
     def covers(self, revision: Revision) -> bool:
         return self._stretch_of(revision) is not None
 
-    def is_summarized(self, revision: Revision) -> bool:
-        """Return whether a summary includes ``revision``, or follows after a gap such as a restart leaves."""
-        summary = self._summaries.reaching(revision)
-        return summary is not None and summary.first - revision <= RUN_SLOTS_MAX
-
     def select(self, ranges: Ranges, step: Step) -> None:
         """Advance ``step`` by at least one revision, adding the commits that changed ``ranges``. Their other
         changes, and other commits, may be left out."""
@@ -274,17 +269,18 @@ class LogIndex:
                 summary, places, entries, self._log, step.last, last, step.bytes_left, step.commits
             )
         step.work += SEEK_WORK + len(ranges) + summary.size // SUMMARY_BYTES_PER_WORK
+        if step.is_alone and last == summary.last:
+            self._entries.pop(summary.first)
         step.last = last
         return True
 
     def _entries_of(self, summary: Summary, step: Step) -> dict[int, bytes]:
-        """Return the small entries of ``summary``, which a crowd reads only once, and charge ``step``."""
+        """Return the small entries of ``summary``, which are read only once, and charge ``step``."""
         if (cached := self._entries.get(summary.first)) is None:
             entries = self._log.small_entries(summary.first_slot, summary.last_slot)
             cached = entries, STRETCH_BYTES + sum(map(len, entries.values())) + ENTRY_BYTES * len(entries)
             step.work += len(entries)
-            if not step.is_alone:
-                self._entries.put(summary.first, cached, cached[1])
+            self._entries.put(summary.first, cached, cached[1])
         step.passed_bytes += cached[1] * (DECODED_BYTES_MAX // ENTRIES_BYTES_MAX)
         return cached[0]
 

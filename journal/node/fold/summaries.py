@@ -37,7 +37,7 @@ from journal.util.lru import LruCache
 SMALL_SLOT, LARGEST_SLOT = 8, 256
 """Limits on the mean size of a run's slots, and on that of each: its revisions or its changes, if more."""
 SHARED_SLOT_BYTES_MAX: Final = 32 * 1024
-"""Limit on the bytes of a slot with several changes, since each reader of one of them reads it whole."""
+"""Limit on the bytes of a slot with several offers or changes, since a reader of one reads it whole."""
 RUN_SLOTS_MIN: Final = 32
 """A shorter run costs less to read than its summary."""
 RUN_SLOTS_MAX, RUN_TEXT_BYTES_MAX = 512, 256 * 1024
@@ -166,7 +166,7 @@ class Summarizer:
         size_max = min(self._credit + SMALL_SLOT, LARGEST_SLOT)
         self._credit = 0
         if len(entry) + len(folded.outcome) > SHARED_SLOT_BYTES_MAX:
-            size_max = 1
+            size_max = 1 if sum(map(len, folded.verdicts)) == 1 else 0
         if revisions > size_max or len(changed) > size_max:  # known without decoding
             return self._finish()
         slot_commits = commits(folded.slot, entry, folded.outcome)
@@ -212,9 +212,11 @@ class Summaries:
             return summary
         for key, raw in self._space.reader.iterate(number_key(SUMMARY, revision), family_end(SUMMARY)):
             try:
-                return self._load(verify_checksum(key, raw))
+                summary = self._load(verify_checksum(key, raw))
             except RecordDamaged:
                 break
+            # Slots that are folded again, after a rebuild, may get a second summary that ends elsewhere.
+            return summary if summary is not None and summary.last >= revision else None
         return None
 
     def _load(self, payload: bytes) -> Summary | None:

@@ -21,7 +21,7 @@ from journal.errors import InvalidRequest, Overloaded, RecordDamaged, RevisionCo
 from journal.limits import Limits
 from journal.node.fold.key_search import CHANGE_COST, KeySearch
 from journal.node.fold.log_index import LogIndex, Step
-from journal.node.fold.summaries import RUN_SLOTS_MAX, Summaries
+from journal.node.fold.summaries import RUN_SLOTS_MAX, Summaries, in_ranges
 from journal.node.fold.watches import Ranges, Watch, Watches
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
@@ -44,9 +44,10 @@ SEARCH_COST_MIN, SEARCH_COST_MAX = 256, 100_000
 """Bounds on what a tail may spend on its keys' records (``key_search``). Between them, all lagging tails
 together may spend half the cost of a pass over the log, which they would share."""
 SEARCH_STEP_COST = 1_000
-SUMMARIZED_PER_KEY = 256
-"""A range has few keys if it has less than one for this many revisions of lag, within the bounds below."""
-FEW_KEYS_MIN, FEW_KEYS_MAX, FEW_RANGES_MAX = 8, 1_024, 16
+SUMMARIZED_PER_KEY, FEW_KEYS_MIN = 256, 8
+"""A tail has few keys if it has less than one for so many revisions of lag, or than this minimum."""
+FEW_CHANGES_DIVISOR, FEW_RANGES_MAX = 32, 16
+"""It has few changes if it has at most 1/N of those in the next summary."""
 
 
 class TailChunk(NamedTuple):
@@ -308,24 +309,29 @@ class TailHub:
         """Return whether a tail at revision ``first`` should pass on without trying a search."""
         if self._index.covers(first):
             return True
-        if watch.has_many_keys:
-            return self._space.revision - first <= RUN_SLOTS_MAX or self._index.is_summarized(first)
-        # Summaries are so cheap that only a search of few keys can beat them.
         wide = [(start, end) for start, end in watch.ranges if end != start + b"\0"]
-        if wide and self._index.is_summarized(first):
-            watch.has_many_keys = len(wide) > FEW_RANGES_MAX or self._has_many_keys(wide, first)
-        return watch.has_many_keys
+        if not wide:
+            return False
+        summary = self.summaries.reaching(first)
+        if summary is None or summary.first - first > RUN_SLOTS_MAX:  # a restart leaves a gap of up to a run
+            return watch.is_busy and self._space.revision - first <= RUN_SLOTS_MAX
+        # Summaries are so cheap that only a search of few keys with few changes can beat them.
+        watch.is_busy = (
+            watch.is_busy
+            or len(wide) > FEW_RANGES_MAX
+            or len(in_ranges(summary.keys, summary.places, wide)) * FEW_CHANGES_DIVISOR > len(summary.keys)
+            or self._has_many_keys(wide, first)
+        )
+        return watch.is_busy
 
     def _has_many_keys(self, ranges: Ranges, first: Revision) -> bool:
-        revision, versions = self._space.revision, self._space.versions
-        share = (revision - first) // (SUMMARIZED_PER_KEY * len(self._lagging) * len(ranges))
-        keys_max = min(max(share, FEW_KEYS_MIN), FEW_KEYS_MAX)
+        share = (self._space.revision - first) // (SUMMARIZED_PER_KEY * len(self._lagging))
+        search = KeySearch(self._space, ranges, self._space.revision)  # which finds no change
         try:
-            return any(versions.rows(*span, keys_max, since=revision)[1] is not None for span in ranges)
+            search.scan(min(max(share, FEW_KEYS_MIN), SEARCH_STEP_COST))
         except RecordDamaged:
             return True
-        finally:
-            versions.trim()
+        return not search.is_ready
 
     def _visit(self, search: KeySearch, interest: Interest, step: Step) -> None:
         for revision in search.revisions(step.after):

@@ -28,7 +28,7 @@ Ranges = Sequence[tuple[bytes, bytes]]
 class Watch:
     """One tail's subscription. The tail calls ``take``, sends the commits, then calls ``delivered``."""
 
-    __slots__ = ("_delivering", "_wake", "first", "has_many_keys", "interest", "ranges")
+    __slots__ = ("_delivering", "_wake", "first", "interest", "is_busy", "ranges")
 
     def __init__(
         self, interest: Interest, wake: Callable[[], None], first: Revision, ranges: Ranges = ()
@@ -38,8 +38,8 @@ class Watch:
         """The key ranges that the tail needs, within ``interest``; empty if it needs every commit."""
         self.first: Revision | None = first
         """First revision that may affect the tail and has not been taken; None if there is none."""
-        self.has_many_keys = False
-        """True once its ranges are known to have too many keys for a search to beat the log's summaries."""
+        self.is_busy = False
+        """True once its ranges are known to have too many keys or changes for a search to beat summaries."""
         self._wake = wake
         self._delivering: Revision | None = None
 

@@ -74,7 +74,6 @@ def test_narrow_reader_reads_only_its_entries_and_neither_searches_nor_decodes(
     monkeypatch, slots_read, searches
 ):
     journal = quiet()
-    monkeypatch.setattr(tails, "FEW_KEYS_MIN", 4)
     monkeypatch.setattr(tails.KeySearch, "scan", None)
     monkeypatch.setattr(passes, "commits", None)
     assert journal.catch_up([journal.watch([b"etcd/own/"], after=25)], searches=searches) == ([OWN[2:]], 1)
@@ -83,10 +82,40 @@ def test_narrow_reader_reads_only_its_entries_and_neither_searches_nor_decodes(
 
 def test_watch_counts_its_keys_once_and_does_not_search_the_slots_after_the_last_summary(monkeypatch):
     journal = quiet(210)
+    monkeypatch.setattr(tails, "FEW_CHANGES_DIVISOR", 0)
     monkeypatch.setattr(log_index, "STEP_WORK_MAX", 1)
     monkeypatch.setattr(journal.space.versions, "rows", rows := Mock(wraps=journal.space.versions.rows))
     assert len(journal.catch_up([journal.watch([b"etcd/else/"])], searches=True)[0][0]) == 189
     assert rows.call_count == 1
+
+
+def test_watch_stops_counting_its_keys_if_their_values_are_large(monkeypatch):
+    journal = quiet()
+    journal.offer(Offer(tuple(Put(b"large/%d" % key, bytes(30_000)) for key in range(40))))
+    monkeypatch.setattr(tails, "FEW_KEYS_MIN", 100)
+    monkeypatch.setattr(journal.space.versions, "rows", rows := Mock(wraps=journal.space.versions.rows))
+    journal.hub.take(journal.watch([b"large/"]), 1 << 18, until=100, searches=True)
+    assert [call.args[2] for call in rows.call_args_list] == [16]
+
+
+def test_lone_reader_reads_each_entry_once_however_short_its_steps(slots_read):
+    journal = quiet()
+    watch = journal.watch([b"etcd/"])
+    while watch.first is not None:
+        journal.hub.take(watch, 500)
+    assert slots_read == list(range(1, 201))
+
+
+def test_reader_gets_past_two_summaries_that_begin_together(monkeypatch):
+    journal = quiet()
+    monkeypatch.setattr(summaries, "RUN_SLOTS_MAX", 25)
+    journal.world.storage.write_now(
+        [(key := number_key(SUMMARY, 25), quiet().world.storage.get(key))], sync=True
+    )
+    watch = journal.watch([b"etcd/own/"])
+    monkeypatch.setattr(log_index, "STEP_WORK_MAX", 1)
+    chunks = [journal.hub.take(watch, 1 << 18) for _ in range(40) if watch.first is not None]
+    assert [commit.revision for chunk in chunks for commit in watch.interest.of(chunk.commits)] == OWN
 
 
 def test_crowd_reads_each_entry_once_and_decodes_none(monkeypatch, slots_read):
@@ -179,7 +208,7 @@ def test_watch_of_a_prefix_with_few_keys_searches_instead_of_passing_the_summari
 
 def test_watch_of_one_key_reads_no_summary():
     journal = quiet()
-    journal.hub._index._summaries = None
+    journal.hub.summaries.reaching = None
     assert journal.catch_up([journal.watch(exact=[b"etcd/own/20"])], searches=True)[0] == [[20, 90, 160]]
 
 
@@ -214,6 +243,7 @@ MANY = [Put(b"x%d" % key, b"") for key in range(50)]
         (4, [Offer((MANY[0],))] * 50, [4]),
         (4, [Offer((*MANY, DeleteRange(b"x", b"y")))], [4]),
         (4, [Offer((Put(b"a", bytes(40_000)), Put(b"b", b"")))], [4]),
+        (4, [Offer((Put(b"a", b""),)), Offer((Put(b"b", bytes(40_000)),), expect=((b"b", 1),))], [4]),
         (RUN - 1, [Offer((Put(b"a", bytes(40_000)),))], [RUN]),
         (RUN - 1, [Offer(tuple(MANY))], [RUN]),
     ],
