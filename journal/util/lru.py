@@ -1,10 +1,11 @@
-"""A cache with a limit on the total size of its values. PURE."""
+"""Caches with a limit on the total size of their values. PURE."""
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right, insort
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -44,3 +45,44 @@ class LruCache(Generic[K, V]):
             evicted, (_value, evicted_size) = entries.popitem(last=False)
             self.bytes -= evicted_size
             self._on_evicted(evicted)
+
+
+class Span(Protocol):
+    @property
+    def first(self) -> int: ...
+
+    @property
+    def last(self) -> int: ...
+
+
+S = TypeVar("S", bound=Span)
+
+
+class SpanCache(Generic[S]):
+    """An ``LruCache`` of values that each cover the numbers ``first`` to ``last``."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._by_first: LruCache[int, S] = LruCache(bytes_max, self._forget)
+        self._firsts: list[int] = []  # sorted
+
+    def starting_at(self, first: int) -> S | None:
+        return self._by_first.get(first)
+
+    def covering(self, number: int) -> S | None:
+        """Return the last span that starts at ``number`` or before, if it reaches that far."""
+        index = bisect_right(self._firsts, number)
+        span = self._by_first.get(self._firsts[index - 1]) if index else None
+        return span if span is not None and number <= span.last else None
+
+    def first_after(self, number: int) -> int | None:
+        """Return the start of the first span that starts after ``number``, if any."""
+        index = bisect_right(self._firsts, number)
+        return self._firsts[index] if index < len(self._firsts) else None
+
+    def add(self, span: S, size: int) -> None:
+        """Cache ``span``. No cached one may have the same start."""
+        insort(self._firsts, span.first)
+        self._by_first.put(span.first, span, size)
+
+    def _forget(self, first: int) -> None:
+        del self._firsts[bisect_left(self._firsts, first)]

@@ -20,7 +20,7 @@ one stretch ahead of the one before, and evict what the last of them still need.
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterator
 from itertools import chain, takewhile
@@ -42,7 +42,7 @@ from journal.space.passes import (
 )
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
-from journal.util.lru import LruCache
+from journal.util.lru import LruCache, SpanCache
 
 STRETCHES_BYTES_MAX: Final = 32 * 1024 * 1024
 DECODED_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -184,8 +184,7 @@ class LogIndex:
     def __init__(self, log: FoldedLog, summaries: Summaries) -> None:
         self._log = log
         self._summaries = summaries
-        self._firsts: list[Revision] = []  # of the stretches, sorted
-        self._stretches: LruCache[Revision, _Stretch] = LruCache(STRETCHES_BYTES_MAX, self._forget)
+        self._stretches: SpanCache[_Stretch] = SpanCache(STRETCHES_BYTES_MAX)
         self._decoded: LruCache[tuple[int, int], list[Commit]] = LruCache(DECODED_BYTES_MAX)
         """The commits of stretches and of single slots, by their first and last slot."""
         self._entries: LruCache[Revision, tuple[dict[int, bytes], int]] = LruCache(ENTRIES_BYTES_MAX)
@@ -194,14 +193,14 @@ class LogIndex:
         """The revisions that were skimmed last. Whoever else comes that way builds the index."""
 
     def covers(self, revision: Revision) -> bool:
-        return self._stretch_of(revision) is not None
+        return self._stretches.covering(revision) is not None
 
     def select(self, ranges: Ranges, step: Step) -> None:
         """Advance ``step`` by at least one revision, adding the commits that changed ``ranges``. Their other
         changes, and other commits, may be left out."""
         while not step.is_over:
             first = Revision(step.last + 1)
-            stretch = self._stretch_of(first)
+            stretch = self._stretches.covering(first)
             if stretch is None:
                 if not step.may_decode:
                     return
@@ -245,14 +244,6 @@ class LogIndex:
         """Return the commit of ``revision``; None if that takes decoding which ``step`` cannot afford."""
         slot_commits = self._commits_of(self._log.slot_of(revision), step)
         return None if slot_commits is None else slot_commits[revision - slot_commits[0].revision]
-
-    def _stretch_of(self, revision: Revision) -> _Stretch | None:
-        index = bisect_right(self._firsts, revision)
-        stretch = self._stretches.get(self._firsts[index - 1]) if index else None
-        return stretch if stretch is not None and revision <= stretch.last else None
-
-    def _forget(self, first: Revision) -> None:
-        del self._firsts[bisect_left(self._firsts, first)]
 
     def _skip(self, summary: Summary, ranges: Ranges, step: Step) -> bool:
         """Advance ``step`` through ``summary`` by reading only the slots that changed ``ranges``, as far as
@@ -320,8 +311,8 @@ class LogIndex:
 
     def _build(self, unindexed: Iterator[FoldedSlot], step: Step) -> _Stretch:
         """Index the slots from that of the step's next revision, up to the next stretch at most."""
-        following = bisect_right(self._firsts, step.last)
-        until = self._firsts[following] - 1 if following < len(self._firsts) else UINT64_MAX
+        following = self._stretches.first_after(step.last)
+        until = UINT64_MAX if following is None else following - 1
         run, decoded_bytes = self._decode(unindexed, until, step)
         keys, places = keys_and_places(run)
         order = sorted(range(len(keys)), key=keys.__getitem__)
@@ -333,7 +324,6 @@ class LogIndex:
             array("Q", map(attrgetter("slot"), run)),
             decoded_bytes,
         )
-        insort(self._firsts, stretch.first)
         size = STRETCH_BYTES + KEY_BYTES * len(keys) + sum(map(len, keys)) + 8 * len(run)
-        self._stretches.put(stretch.first, stretch, size)
+        self._stretches.add(stretch, size)
         return stretch

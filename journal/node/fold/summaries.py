@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import struct
 from array import array
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from dataclasses import field
 from itertools import repeat
@@ -32,7 +32,7 @@ from journal.storage import Write
 from journal.storage.records import NUMBER, SUMMARY, family_end, number_key, verify_checksum, with_checksum
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
-from journal.util.lru import LruCache
+from journal.util.lru import SpanCache
 
 SMALL_SLOT, LARGEST_SLOT = 8, 256
 """Limits on the mean size of a run's slots, and on that of each: its revisions or its changes, if more."""
@@ -199,16 +199,13 @@ class Summaries:
 
     def __init__(self, space: Space) -> None:
         self._space = space
-        self._by_first: LruCache[Revision, Summary] = LruCache(CACHE_BYTES_MAX, self._forget)
-        self._firsts: list[Revision] = []  # of the cached ones, sorted
+        self._cache: SpanCache[Summary] = SpanCache(CACHE_BYTES_MAX)
 
     def reaching(self, revision: Revision) -> Summary | None:
         """Return the summary that includes ``revision``, or else the next one, if there is a usable one."""
         if revision <= self._space.slots.base:  # no longer in the log, which the reader must be told
             return None
-        index = bisect_right(self._firsts, revision)
-        summary = self._by_first.get(self._firsts[index - 1]) if index else None
-        if summary is not None and revision <= summary.last:
+        if (summary := self._cache.covering(revision)) is not None:
             return summary
         for key, raw in self._space.reader.iterate(number_key(SUMMARY, revision), family_end(SUMMARY)):
             try:
@@ -221,7 +218,7 @@ class Summaries:
 
     def _load(self, payload: bytes) -> Summary | None:
         [first] = NUMBER.unpack_from(payload)
-        if (summary := self._by_first.get(first)) is not None:
+        if (summary := self._cache.starting_at(first)) is not None:
             return summary
         fields = msgpack.unpackb(payload[NUMBER.size :], use_list=False)
         last, first_slot, last_slot, chain, keys, places, rows, authors, unplaced, columns = fields
@@ -231,9 +228,5 @@ class Summaries:
         size = len(payload) + KEY_BYTES * len(keys) + AUTHOR_BYTES * len(authors) + 2 * len(columns)
         tables = keys, array("Q", places), rows, authors, unplaced, columns
         summary = Summary(first, last, first_slot, last_slot, *tables, size)
-        insort(self._firsts, first)
-        self._by_first.put(first, summary, size)
+        self._cache.add(summary, size)
         return summary
-
-    def _forget(self, first: Revision) -> None:
-        del self._firsts[bisect_left(self._firsts, first)]

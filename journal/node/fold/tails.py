@@ -286,7 +286,7 @@ class TailHub:
         """Advance ``step`` by the records of the watched keys; return False if the log's index is cheaper."""
         search = self._lagging[watch]
         if not isinstance(search, KeySearch) or search.through <= step.after:
-            if search is False or self._is_pass_cheap(watch, Revision(step.after + 1)):
+            if search is False or self._decide_to_pass(watch, Revision(step.after + 1)):
                 return False
             search = KeySearch(self._space, watch.ranges, step.after)
         allowance = min((search.through - step.after) // 2 - self._searched, SEARCH_COST_MAX)
@@ -305,8 +305,9 @@ class TailHub:
         self._lagging[watch] = search
         return True
 
-    def _is_pass_cheap(self, watch: Watch, first: Revision) -> bool:
-        """Return whether a tail at revision ``first`` should pass on without trying a search."""
+    def _decide_to_pass(self, watch: Watch, first: Revision) -> bool:
+        """Return whether a tail at revision ``first`` should pass on without trying a search. If its ranges
+        prove busy, note that in ``watch``, so that they are counted only once."""
         if self._index.covers(first):
             return True
         wide = [(start, end) for start, end in watch.ranges if end != start + b"\0"]

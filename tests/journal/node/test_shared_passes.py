@@ -240,7 +240,8 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
     for reader in readers:
         reader.check([], journal.space.revision)
     assert not journal.hub._lagging
-    stretches = [journal.hub._index._stretches.get(first)[:2] for first in journal.hub._index._firsts]
+    cache = journal.hub._index._stretches
+    stretches = [cache.starting_at(first)[:2] for first in cache._firsts]
     assert all(earlier[1] < later[0] for earlier, later in pairwise(stretches))
 
 

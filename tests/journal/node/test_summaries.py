@@ -350,7 +350,7 @@ def test_lone_reader_skims_the_log_before_a_part_that_another_has_skimmed():
         watch = journal.hub.watch(interest([b"own"]), lambda: None, after)
         journal.hub.take(watch, 1 << 18, until=after + 100)
         journal.hub.unwatch(watch)
-    assert not journal.hub._index._firsts
+    assert journal.hub._index._stretches.first_after(0) is None
 
 
 async def test_nodes_store_summaries_and_delete_them_with_the_log_or_for_a_snapshot(
