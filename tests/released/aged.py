@@ -1,4 +1,4 @@
-"""Record a release's journal with a past: the index of live keys, long leases, and etcd's lock.
+"""Record a release's journal with a past: the index of live keys, a summary, long leases, and etcd's lock.
 
 Run ``python -m tests.released.aged REVISION`` after ``make.py REVISION --code-only``. It adds
 ``cluster.tar.xz``, ``snapshot.synod.xz`` and ``said.json`` as ``make.py`` describes them.
@@ -23,6 +23,8 @@ from tests.support.journal.etcd import Client
 LEASES = {-7: 600, 2**62: 30 * 86_400}
 """The TTL of each lease, by its id in etcd's API."""
 QUEUES, ROUNDS, KEYS = 3, 6, 100
+LONE_KEYS = [b"lone/%02d" % number for number in range(40)]
+"""Each is put in a slot of its own, with itself as the value. The next large offer ends their summary."""
 PRINT_IDENTITY = """
 from journal.security.grants import grant_of
 from journal.security.identity import identity
@@ -37,6 +39,8 @@ def _fill(endpoint: str) -> dict[str, Any]:
     revisions = []
     with sync.connect([endpoint]) as journal, Client(endpoint) as etcd:
         for turn in range(ROUNDS):
+            if turn == ROUNDS - 1:
+                lone = [journal.offer(Offer((Put(key, key),))) for key in LONE_KEYS]
             keys = [b"queue/%d/%d%03d" % (queue, turn, key) for queue in range(QUEUES) for key in range(KEYS)]
             revisions.append(journal.offer(Offer(tuple(Put(key, key) for key in keys))))
             journal.offer(Offer(tuple(Delete(key) for key in keys if not key.endswith(b"0"))))
@@ -45,7 +49,7 @@ def _fill(endpoint: str) -> dict[str, Any]:
             etcd(pb.LeaseGrantRequest(ID=lease, TTL=ttl_s))
             etcd.put(b"leased/%d" % lease, lease=lease)
         lock = etcd(LockRequest(name=b"lock", lease=-7)).key
-    return {"at": revisions[2:4], "lock": lock.decode()}
+    return {"at": revisions[2:4], "lock": lock.decode(), "lone": lone}
 
 
 def main(revision: str) -> None:
