@@ -23,8 +23,11 @@ from tests.support.journal.etcd import Client
 LEASES = {-7: 600, 2**62: 30 * 86_400}
 """The TTL of each lease, by its id in etcd's API."""
 QUEUES, ROUNDS, KEYS = 3, 6, 100
-LONE_KEYS = [b"lone/%02d" % number for number in range(40)]
-"""Each is put in a slot of its own, with itself as the value. The next large offer ends their summary."""
+LONE_CHANGES = [
+    *(Put(b"lone/%02d" % (number % 25), b"%d" % number) for number in range(40)),
+    Delete(b"lone/10"),
+]
+"""Each gets a slot of its own. The next large offer ends their summary."""
 PRINT_IDENTITY = """
 from journal.security.grants import grant_of
 from journal.security.identity import identity
@@ -40,7 +43,7 @@ def _fill(endpoint: str) -> dict[str, Any]:
     with sync.connect([endpoint]) as journal, Client(endpoint) as etcd:
         for turn in range(ROUNDS):
             if turn == ROUNDS - 1:
-                lone = [journal.offer(Offer((Put(key, key),))) for key in LONE_KEYS]
+                lone = [journal.offer(Offer((change,), label="lone")) for change in LONE_CHANGES]
             keys = [b"queue/%d/%d%03d" % (queue, turn, key) for queue in range(QUEUES) for key in range(KEYS)]
             revisions.append(journal.offer(Offer(tuple(Put(key, key) for key in keys))))
             journal.offer(Offer(tuple(Delete(key) for key in keys if not key.endswith(b"0"))))
@@ -49,7 +52,7 @@ def _fill(endpoint: str) -> dict[str, Any]:
             etcd(pb.LeaseGrantRequest(ID=lease, TTL=ttl_s))
             etcd.put(b"leased/%d" % lease, lease=lease)
         lock = etcd(LockRequest(name=b"lock", lease=-7)).key
-    return {"at": revisions[2:4], "lock": lock.decode(), "lone": lone}
+    return {"at": revisions[2:4], "lock": lock.decode(), "lone": [lone[0], lone[-1]]}
 
 
 def main(revision: str) -> None:

@@ -1,21 +1,24 @@
 """The journal with a past that 1.1.0 wrote (``aged.py``) opens whole, and goes on."""
 
 from contextlib import closing
-from itertools import islice
 
 import pytest
 
 from journal import sync
+from journal.commits import Interest
+from journal.limits import Limits
+from journal.node.fold.tails import TailHub
 from journal.offers import DeleteRange, Offer, prefix_range
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb.etcd_lock_pb2 import LockRequest
 from journal.security.grants import Grant
 from journal.security.identity import parse_identity
+from journal.space import Space
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.records import SUMMARY, family_end
+from journal.storage.log import LogStore
 from synod.local import LocalCluster
 from synod.local.state import free_ports
-from tests.released.aged import LEASES, LONE_KEYS
+from tests.released.aged import LEASES
 from tests.released.conftest import READY_S
 from tests.released.test_workloads import move
 from tests.support.journal.etcd import Client
@@ -24,11 +27,9 @@ from tests.synod.cli.conftest import synod as synod
 
 
 @pytest.mark.slow
-def test_its_records_summary_leases_and_lock_go_on(fifth, synod, tmp_path):
+def test_its_records_leases_and_lock_go_on(fifth, synod, tmp_path):
     cluster, endpoint = LocalCluster.load(fifth.cluster(tmp_path)), f"127.0.0.1:{free_ports(1)[0]}"
     said = fifth.said
-    with closing(LevelDBStorage(cluster.node_folder(1), create=False)) as storage:
-        assert len([*storage.iterate(SUMMARY, family_end(SUMMARY))]) == 1
     with synod_process(*move(synod, cluster.node_folder(1), cluster.cluster_id, endpoint), *FAST) as node:
         try:
             assert synod("status", "--wait", str(READY_S), "--endpoints", endpoint).code == 0
@@ -36,9 +37,6 @@ def test_its_records_summary_leases_and_lock_go_on(fifth, synod, tmp_path):
                 today = synod("scan", "--json", "--at", str(scan["revision"]), "--endpoints", endpoint).json
                 assert today["records"] == scan["records"]
             with sync.connect([endpoint]) as journal, Client(endpoint) as etcd:
-                with journal.tail(said["lone"][0], [b"lone/1"]) as tail:
-                    commits = [(commit.revision, *commit.changes) for commit in islice(tail.commits(), 10)]
-                assert commits == [(said["lone"][n], (LONE_KEYS[n], LONE_KEYS[n], 0)) for n in range(10, 20)]
                 for lease, ttl_s in LEASES.items():
                     granted = etcd(pb.LeaseTimeToLiveRequest(ID=lease, keys=True))
                     assert granted.grantedTTL == ttl_s and b"leased/%d" % lease in granted.keys
@@ -47,6 +45,21 @@ def test_its_records_summary_leases_and_lock_go_on(fifth, synod, tmp_path):
                 assert not journal.scan(*prefix_range(b"queue/")).items
         finally:
             node.kill()
+
+
+def test_its_summary_gives_the_commits_and_old_versions_of_its_log(fifth, tmp_path):
+    (first, last), limits = fifth.said["lone"], Limits()
+    folder = LocalCluster.load(fifth.cluster(tmp_path)).node_folder(1)
+    with closing(LevelDBStorage(folder, create=False)) as storage:
+        space = Space.load(storage, log_reach_bytes=limits.log_reach_bytes)
+        hub = TailHub(space, LogStore(storage, limits), limits)
+        logged = hub.read(first - 1, 1 << 20).commits[: last + 1 - first]
+        hub._index._read_log = None
+        watch = hub.watch(Interest(prefixes=(b"lone/",)), lambda: None, first - 1)
+        assert hub.take(watch, 1 << 20, until=last).commits == logged
+        overwritten = dict(hub.summaries.reaching(first).heads_in(*prefix_range(b"lone/")))
+        assert len(overwritten) == 15
+        assert overwritten.items() <= space.versions.superseded_between(first, last, 1 << 20).items()
 
 
 def test_its_directory_and_its_snapshot_are_whole(fifth, synod, tmp_path):
