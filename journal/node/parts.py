@@ -152,5 +152,7 @@ def build(
         snapshots=host,
         history=history,
         disk_space=disk_space,
-        maintenance=Maintenance(env, care, core, space, leader_state, writes, host, history, disk_space),
+        maintenance=Maintenance(
+            env, care, core, space, leader_state, writes, host, history, disk_space, tails
+        ),
     )

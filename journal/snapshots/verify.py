@@ -219,6 +219,8 @@ def _describe_key(key: bytes) -> str:
         return f"{name} of slot {number_of(key)}"
     if key[:1] == records.ENDED and len(rest) == 8:
         return f"{name} of the slot of revision {number_of(key)}"
+    if key == records.SUMMARIZED:
+        return "progress of the log's summaries"
     if key[:1] == records.SUMMARY and len(rest) == 8:
         return f"{name} up to revision {number_of(key)}"
     if key[:1] == records.HISTORY and len(rest) >= 8:

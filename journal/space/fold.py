@@ -111,7 +111,6 @@ class Folded:
     chain: bytes
     older_bytes: int = 0
     """Bytes of superseded key versions in ``writes``. A small entry can supersede very many."""
-    superseded: Sequence[Superseded] = ()
 
     @property
     def first_revision(self) -> Revision:
@@ -348,7 +347,6 @@ class Space:
             writes,
             chain,
             changes.older_bytes,
-            superseded,
         )
 
     def _fold_batch(

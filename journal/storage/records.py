@@ -27,6 +27,7 @@ family     rest of the key             contents
 ``m``      slot                        the keys that a recent slot changed
 ``r``      ``:``, a span's first key   the index of live keys, which is derived (``space.live``)
 ``~``      last revision of a run      the commits of a run of small slots, by key (``summaries``)
+``~``      0                           the slot up to which the log is summarized (``summarizer``)
 ``s``      client, slot, batch         verdicts kept for exactly-once deduplication
 ``l``      lease                       a lease
 ``b``      lease, key                  a key bound to a lease
@@ -83,6 +84,7 @@ SPACE_FAMILIES: Final = (STATE, CURRENT, HISTORY, ENDED, OUTCOME, RECENT, SESSIO
 SPANS: Final = b"r"
 SUMMARY: Final = b"~"
 """It sorts last, so that a search past its end meets no deletion markers of another family."""
+SUMMARIZED: Final = SUMMARY + bytes(8)
 TRIMMED: Final = b"t"
 STAGED: Final = b"x"
 TRANSFER: Final = b"y"

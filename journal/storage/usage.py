@@ -114,7 +114,7 @@ class Usage:
         ranges = [(family, number_key(family, self._slots.start)) for family in LOG_FAMILIES]
         if self._slots:  # these are trimmed with their slots, but keyed by revision
             first = _outcome_head(self._view, self._slots.start).before + 1
-            ranges += [(family, number_key(family, first)) for family in (ENDED, SUMMARY)]
+            ranges += [(number_key(family, 1), number_key(family, first)) for family in (ENDED, SUMMARY)]
         swept = self._view.get(SWEPT)
         return ranges if swept is None else [*ranges, (HISTORY, verify_checksum(SWEPT, swept))]
 

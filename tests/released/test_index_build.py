@@ -1,4 +1,4 @@
-"""The index of live keys is built for a release's directory, although the node is killed again and again."""
+"""The index of live keys and the log's summaries are built for a release's directory, despite kills."""
 
 from __future__ import annotations
 
@@ -13,8 +13,12 @@ import pytest
 import trio
 
 from journal.connection import LOCAL
+from journal.limits import Limits
+from journal.node.fold.summaries import Summaries
+from journal.node.fold.summarizer import RUN_SLOTS_MAX
 from journal.offers import Delete, Offer, Put
 from journal.snapshots.verify import verify
+from journal.space import Space
 from journal.space.spans import read_spans
 from journal.storage.leveldb import LevelDBStorage
 from journal.sync import SyncJournal, connect
@@ -27,18 +31,20 @@ KEYS = 20_000
 PAUSED = "the build is paused"
 PAUSING_NODE = f"""
 import os, runpy, sys
+from journal.node.fold.summarizer import Summarizer
 from journal.space import Space
 
-steps_left, index_step = int(sys.argv.pop(1)), Space.index_step
+owner, method = sys.argv.pop(1).split(".")
+steps_left, step = int(sys.argv.pop(1)), getattr(globals()[owner], method)
 
-def step_or_pause(space):
+def step_or_pause(*arguments):
     global steps_left
     steps_left -= 1
     if steps_left == -1:
         os.write(2, b"{PAUSED}\\n")
-    return index_step(space) if steps_left >= 0 else []
+    return step(*arguments) if steps_left >= 0 else []
 
-Space.index_step = step_or_pause
+setattr(globals()[owner], method, step_or_pause)
 runpy.run_module("synod", run_name="__main__")
 """
 """A node that takes only so many background steps, so that a kill lands within the build at any speed."""
@@ -100,7 +106,7 @@ def test_build_of_the_index_survives_kills(fourth: Released, tmp_path: Path, is_
             use_up(folder)
         reached = b""
         for steps in (1, 5, 2, 4):
-            with running(nodes, "-c", PAUSING_NODE, str(steps)) as journal:
+            with running(nodes, "-c", PAUSING_NODE, "Space.index_step", str(steps)) as journal:
                 until(lambda: PAUSED in nodes.log(1))
                 puts = [] if is_full else rng.sample(sorted(set(keys) - set(model)), 20)
                 revision = commit(journal, model, puts, rng.sample(sorted(model), 20))
@@ -117,3 +123,54 @@ def test_build_of_the_index_survives_kills(fourth: Released, tmp_path: Path, is_
             past[revision] = model
             assert {at: scanned(journal, at) for at in past} == past
         assert unindexed_from(folder) is None and not trio.run(verify, folder).findings
+
+
+def summarized_up_to(folder: Path) -> int:
+    """Return the revision up to which usable summaries cover the log without a gap."""
+    with closing(LevelDBStorage(folder, create=False)) as storage:
+        summaries, last = Summaries(Space.load(storage, log_reach_bytes=Limits().log_reach_bytes)), 0
+        while (summary := summaries.reaching(last + 1)) is not None and summary.first == last + 1:
+            last = summary.last
+    return last
+
+
+@pytest.mark.long
+def test_build_of_the_summaries_survives_kills_and_a_rollback(fourth: Released, tmp_path: Path) -> None:
+    folder, nodes = tmp_path / "node-1", Nodes(tmp_path, 24, count=1)
+    released = "-c", RELEASED_NODE, str(fourth.source())
+    own: dict[int, bytes] = {}
+
+    def write(journal: SyncJournal, runs: int) -> None:
+        for number in range(runs * RUN_SLOTS_MAX):
+            key, value = b"k%02d" % (number % 50), b"%d" % len(own)
+            revision = journal.offer(Offer((Put(key, value),)))
+            if key.startswith(b"k1"):
+                own[revision] = value
+
+    def check(journal: SyncJournal) -> None:
+        received: dict[int, bytes | None] = {}
+        with journal.tail(0, [b"k1"]) as tail:
+            for message in tail:
+                received.update({commit.revision: commit.changes[0].value for commit in message.commits})
+                if max(own) in received:
+                    break
+        assert received == own
+
+    with running(nodes, *released, create=True) as journal:
+        write(journal, 12)
+    reached = 0
+    for steps in (20, 15, 30):
+        with running(nodes, "-c", PAUSING_NODE, "Summarizer.step", str(steps)) as journal:
+            until(lambda: PAUSED in nodes.log(1))
+            journal.offer(Offer((Put(b"synced", b""),)))
+            check(journal)
+        assert "summaries.building" in nodes.log(1) and "summaries.built" not in nodes.log(1)
+        before, reached = reached, summarized_up_to(folder)
+        assert reached > before, "the build continues where it was"
+    with running(nodes, *released) as journal:
+        write(journal, 2)
+    with running(nodes, "-m", "synod") as journal:
+        until(lambda: "summaries.built" in nodes.log(1))
+        journal.offer(Offer((Put(b"synced", b""),)))
+        check(journal)
+    assert summarized_up_to(folder) == 14 * RUN_SLOTS_MAX and not trio.run(verify, folder).findings

@@ -31,6 +31,7 @@ from journal.storage.records import (
     SPANS,
     STAGED,
     STATE,
+    SUMMARY,
     TRANSFER,
     TRIMMED,
     family_end,
@@ -103,6 +104,8 @@ def _corrupt_record(host: Host, memory: object, rng: random.Random) -> None:
 
     assert isinstance(memory, MemoryStorage)
     family = rng.choice(FAMILIES)
+    if family == SPANS and len(memory._durable) % 2:  # without a draw, which would change every seed's run
+        family = SUMMARY if any(memory._durable.irange(SUMMARY)) else SPANS
     keys = list(memory._durable.irange(family, family_end(family), inclusive=(True, False)))
     if not keys:
         return

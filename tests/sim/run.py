@@ -15,7 +15,7 @@ import trio
 
 import journal.intake.rewrites
 import journal.node.disk.maintenance
-import journal.node.fold.summaries
+import journal.node.fold.summarizer
 import journal.node.fold.tails
 import journal.space.copies
 import journal.space.dead_ranges
@@ -117,8 +117,12 @@ def _format(options: Options) -> Iterator[None]:
     ]
     if options.seed % 3 == 2:  # a run is too short for filtered tails to meet a summary of the usual size
         constants += [
-            (journal.node.fold.summaries, "RUN_SLOTS_MIN", 2),
-            (journal.node.fold.summaries, "RUN_SLOTS_MAX", 6),
+            (journal.node.fold.summarizer, "RUN_SLOTS_MIN", 2),
+            (journal.node.fold.summarizer, "RUN_SLOTS_MAX", 6),
+            (journal.node.fold.summarizer, "STEP_SLOTS", (64, 1)[options.seed // 3 % 2]),
+            (journal.node.fold.summarizer, "STEP_PUTS", (2, 128, 128)[options.seed // 3 % 3]),
+            # With one step a tick, summaries fall behind, and compactions, kills and snapshots overtake them.
+            (journal.node.disk.maintenance, "SUMMARY_STEPS_PER_TURN", (100, 1)[options.seed // 6 % 2]),
             (journal.node.fold.tails, "NEAR_BYTES_MAX", -1),
         ]
     was = [(module, name, getattr(module, name)) for module, name, _value in constants]

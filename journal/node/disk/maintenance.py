@@ -1,6 +1,7 @@
 """Background maintenance: scrubbing (``DiskRepair``), space measurement (``DiskSpace``) and compaction.
 
-Compacted records are deleted in small steps between other work; ``reclaim`` then frees their disk space.
+Compacted records are deleted in small steps between other work; ``reclaim`` then frees their disk space. The
+index of live keys and the summaries of the log are built in such steps too.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from journal.node.disk.reclaim import Reclaimer
 from journal.node.disk.snapshots import SnapshotHost
 from journal.node.disk.writer import Writer
 from journal.node.fold.compaction import AutoCompactor
+from journal.node.fold.log_index import FoldedLog
+from journal.node.fold.summarizer import Summarizer
 from journal.node.membership.leader_state import LeaderState
 from journal.node.requests.commands import CommandReply
 from journal.paxos.core import Paxos
@@ -40,6 +43,11 @@ removes up to 40,000 records a second on an otherwise idle machine."""
 INDEX_STEPS_PER_TURN = 100
 INDEX_TURN_S = 0.01
 """Time budget per tick for the index of live keys. It is larger, because reads are slow meanwhile."""
+SUMMARY_STEPS_PER_TURN = 100
+SUMMARY_TURN_S = 0.005
+"""Time budget per tick for summaries. Keeping up with the fold takes a tenth of it at most."""
+SUMMARY_BACKLOG_SLOTS = 4_096
+"""With more slots than this to summarize, even an idle node uses every tick for them, and logs it."""
 COPY_ROUND_S = 2.0
 """A span of that index is copied (``space.copies``) at most once in this time, however often it changes."""
 COPY_BYTES_PER_S = 4 * 1024 * 1024
@@ -61,6 +69,7 @@ class Maintenance:
         snapshots: SnapshotHost,
         history: AutoCompactor,
         disk_space: DiskSpace,
+        folded_log: FoldedLog,
     ) -> None:
         config = env.config
         self._config = config
@@ -84,6 +93,9 @@ class Maintenance:
         self._log = env.log
         self._loaded_index: LiveKeys | None = None
         self._building_since: float | None = None
+        self._folded_log = folded_log
+        self._summarizer = Summarizer(space, folded_log)
+        self._summarizing_since: float | None = None
         self._copy_at = self._copy_round_at = 0.0
         self._copies_left = 0  # in this round
 
@@ -162,12 +174,15 @@ class Maintenance:
 
     def delete_compacted(self, now: float) -> None:
         """Delete a bounded amount of compacted history and of log entries that are no longer needed, and
-        advance the index of live keys."""
+        advance the index of live keys and the summaries."""
         is_quiet = self._writer.logged_bytes - self._logged_at_tick <= QUIET_BYTES or self._disk_space.is_low
         self._logged_at_tick = self._writer.logged_bytes
         if self._writer.is_holding_back:
             return
+        if self._space.versions.live is not self._loaded_index:
+            self._note_loaded(now)
         self._index(now)
+        self._summarize(now)
         if self._writer.space_writes and self._writer.batches == self._deleted_at_batch:
             return  # the previous deletions have not been submitted to the disk yet
         self._copy_spans(now)
@@ -183,15 +198,17 @@ class Maintenance:
         self._writer.space(trimmed, now)
         self._is_trimming = bool(trimmed)
 
+    def _note_loaded(self, now: float) -> None:
+        """Begin anew with the key space that a start or a snapshot has loaded. Log only the build of the
+        index that this leaves to do, not the small ones that deletions cause all the time."""
+        self._loaded_index = self._space.versions.live
+        self._summarizer = Summarizer(self._space, self._folded_log)
+        if self._loaded_index.needs_reindex:
+            self._building_since = now
+            self._log.info("index.building", effect="range reads pay for deleted keys until it is built")
+
     def _index(self, now: float) -> None:
-        """Advance the index of live keys. Log only the build that a start or a snapshot leaves to do, not the
-        small ones that deletions cause all the time."""
         index, began = self._space.versions.live, self._clock.now()
-        if index is not self._loaded_index:
-            self._loaded_index = index
-            if index.needs_reindex:
-                self._building_since = now
-                self._log.info("index.building", effect="range reads pay for deleted keys until it is built")
         for _ in range(INDEX_STEPS_PER_TURN):
             if not self._space.is_indexing or self._clock.now() - began > INDEX_TURN_S:
                 break
@@ -199,6 +216,21 @@ class Maintenance:
         if self._building_since is not None and not index.needs_reindex:
             self._log.info("index.built", seconds=round(now - self._building_since, 1))
             self._building_since = None
+
+    def _summarize(self, now: float) -> None:
+        if self._disk_space.is_low:
+            return
+        summarizer, flushed, began = self._summarizer, self._writer.flushed, self._clock.now()
+        if self._summarizing_since is None and (slots := summarizer.lag(flushed)) > SUMMARY_BACKLOG_SLOTS:
+            self._summarizing_since = now
+            self._log.info("summaries.building", slots=slots, effect="filtered readers catch up more slowly")
+        for _ in range(SUMMARY_STEPS_PER_TURN):
+            if not summarizer.is_due(flushed) or self._clock.now() - began > SUMMARY_TURN_S:
+                break
+            self._writer.space(summarizer.step(flushed), now)
+        if self._summarizing_since is not None and not summarizer.is_due(flushed):
+            self._log.info("summaries.built", seconds=round(now - self._summarizing_since, 1))
+            self._summarizing_since = None
 
     def _copy_spans(self, now: float) -> None:
         """Renew the copies of the index's spans, or drop some if disk space has shrunk."""
@@ -219,8 +251,10 @@ class Maintenance:
 
     @property
     def is_compacting(self) -> bool:
-        """True while compacted history or unneeded log entries are being deleted, or live keys indexed."""
-        has_work = self._is_trimming or self._space.is_compacting or self._space.is_indexing
+        """True while compacted history or unneeded log entries are being deleted, live keys indexed, or a
+        backlog summarized."""
+        is_summarizing = self._summarizing_since is not None and not self._disk_space.is_low
+        has_work = self._is_trimming or self._space.is_compacting or self._space.is_indexing or is_summarizing
         return has_work and not self._writer.is_holding_back
 
     def _trim_step(self) -> list[Write]:

@@ -18,7 +18,6 @@ from journal.intake.entry_check import EntryValidator
 from journal.node.config import Environment
 from journal.node.disk.writer import Writer
 from journal.node.fold.backlog import Backlog
-from journal.node.fold.summaries import Summarizer
 from journal.node.fold.tails import TailHub
 from journal.node.requests.commands import CommandQueue
 from journal.offers import LEASE_REVOKE
@@ -64,7 +63,6 @@ class Folding:
         self._clock = env.clock
         self._waiting: deque[AcceptedValue] = deque()
         self._backlog = Backlog()
-        self._summarizer = Summarizer(space)
         self._steps: Steps[Folded] | None = None
         """Remaining steps of the first waiting slot, if it is partly folded."""
         self._spent_s = 0.0
@@ -112,7 +110,7 @@ class Folding:
 
     def installed(self, slot: Slot) -> None:
         """Drop the slots up to ``slot``, which a snapshot has replaced. The caller reloads the key space."""
-        self._steps, self._summarizer = None, Summarizer(self._space)
+        self._steps = None
         while self._waiting and self._waiting[0].slot <= slot:
             self._waiting.popleft()
         self._backlog.stored(slot)
@@ -156,8 +154,6 @@ class Folding:
             if proposed_at is not None:
                 counters.commit_s.observe(ended - proposed_at)
             self._writer.space(folded.writes, now)
-            if summary := self._summarizer.add(entry.value, folded):
-                self._writer.space(summary, now)
             if folded.older_bytes:
                 self._writer.add_old_versions(folded.older_bytes)
             elif folded.kind == KIND_COMPACTION:

@@ -21,7 +21,8 @@ from journal.errors import InvalidRequest, Overloaded, RecordDamaged, RevisionCo
 from journal.limits import Limits
 from journal.node.fold.key_search import CHANGE_COST, KeySearch
 from journal.node.fold.log_index import LogIndex, Step
-from journal.node.fold.summaries import RUN_SLOTS_MAX, Summaries, in_ranges
+from journal.node.fold.summaries import Summaries, in_ranges
+from journal.node.fold.summarizer import RUN_SLOTS_MAX
 from journal.node.fold.watches import Ranges, Watch, Watches
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
@@ -314,7 +315,7 @@ class TailHub:
         if not wide:
             return False
         summary = self.summaries.reaching(first)
-        if summary is None or summary.first - first > RUN_SLOTS_MAX:  # a restart leaves a gap of up to a run
+        if summary is None or summary.first - first > RUN_SLOTS_MAX:  # the newest slots have none yet
             return watch.is_busy and self._space.revision - first <= RUN_SLOTS_MAX
         # Summaries are so cheap that only a search of few keys with few changes can beat them.
         watch.is_busy = (

@@ -2,13 +2,15 @@
 
 That is the dearest backlog for Synod, since each change has a slot of its own. Our nodes are restarted before
 each row, and each serves one round, so nothing is cached. etcd has no such cache, and keeps running.
+The last rows read a log whose summaries were deleted, as an earlier release has none, and built again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from itertools import islice
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgpack
@@ -18,8 +20,11 @@ from journal.offers import prefix_range
 from journal.rpc.etcd.keys import PREFIX
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb import journal_pb2
+from journal.storage.leveldb import LevelDBStorage
+from journal.storage.records import SUMMARY, family_end
 from scripts.bench import etcd
 from scripts.bench.aged.member import COST_MAX, TIMEOUT_S, Member, cpu_ms
+from scripts.bench.nodes import idle
 from scripts.bench.results import Result
 
 OFFERS_MAX = 20_000
@@ -28,6 +33,8 @@ SHORT_DIVISOR = 10
 GROUPS = 100
 """The changes go to this many groups of keys in turn."""
 REWRITES = 5
+CROWD_RESTARTS = 3
+"""For more rounds of the long rows with several readers, where etcd's cost varies threefold."""
 VALUE_BYTES = 256
 ALL, HUNDREDTH = b"backlog/", b"backlog/99"
 
@@ -53,12 +60,14 @@ READERS = (
     Reader("ten watches of 10 %", TENTHS),
     Reader("ten tails of 10 %", TENTHS, is_tail=True),
 )
+AFTER_UPGRADE = [reader for reader in READERS if reader.prefixes == [HUNDREDTH]]
 
 
 async def backlog_rows(
-    sides: list[list[Member]], offers: int, restart: Callable[[], Awaitable[None]]
+    sides: list[list[Member]], offers: int, restart: Callable[[bool], Awaitable[None]]
 ) -> list[Result]:
-    """``sides``: our members, then etcd's if it is measured. ``restart`` restarts ours."""
+    """``sides``: our members, then etcd's if it is measured. ``restart`` restarts ours, and is told whether
+    they keep their summaries."""
     offers = max(min(offers, OFFERS_MAX) // GROUPS, 1) * GROUPS
     short = max(offers // SHORT_DIVISOR // GROUPS, 1) * GROUPS
     keys = [b"%b%02d/%06d" % (ALL, number % GROUPS, number) for number in range(offers)]
@@ -69,20 +78,37 @@ async def backlog_rows(
         await member.put_all(keys, bytes(VALUE_BYTES))
         # The dear case: with few keys in its range, a watch could find its changes in their records.
         await member.put_all((b"%b/quiet/%06d" % (HUNDREDTH, number) for number in range(offers)), b"")
-    results = []
+
+    async def row(title: str, reader: Reader, ends: list[int], changed: list[bytes]) -> Result:
+        result = Result("aged-etcd", title, "ms CPU", COST_MAX, more_is_better=False, load="grpcio")
+        for _ in range(CROWD_RESTARTS if len(reader.prefixes) > 1 and len(changed) == OFFERS_MAX else 1):
+            await restart(True)
+            for members, end, rounds in zip(sides, ends, (result.ours, result.peer), strict=False):
+                wanted = reader if members is sides[0] else reader._replace(is_tail=False)
+                rounds += [await _catch_up(member, wanted, end, changed) for member in members]
+        return result
+
+    results, backlogs = [], []
     for what, method, requests in (("puts", etcd.PUT, puts), ("deletions", etcd.DELETE_RANGE, deletions)):
         ends = [await trio.to_thread.run_sync(_write, members[0], method, requests) for members in sides]
+        backlogs.append((ends, changed := [request.key for request in requests]))
         for reader in READERS:
             for count in sorted({short, offers}):
                 title = f"{count:,} lone {what}, to {reader.name}"
-                result = Result("aged-etcd", title, "ms CPU", COST_MAX, more_is_better=False, load="grpcio")
-                changed = [request.key for request in requests[-count:]]
-                await restart()
-                for members, end, rounds in zip(sides, ends, (result.ours, result.peer), strict=False):
-                    wanted = reader if members is sides[0] else reader._replace(is_tail=False)
-                    rounds += [await _catch_up(member, wanted, end, changed) for member in members]
-                results.append(result)
+                results.append(await row(title, reader, ends, changed[-count:]))
+    await restart(False)
+    await idle(sides[0][0].pids)
+    for reader in AFTER_UPGRADE:
+        title = f"{offers:,} lone puts, summarized later, to {reader.name}"
+        results.append(await row(title, reader, *backlogs[0]))
     return results
+
+
+def delete_summaries(folder: Path) -> None:
+    """Delete the summaries in the directory of a node that is stopped."""
+    with closing(LevelDBStorage(folder, create=False)) as storage:
+        keys = [key for key, _raw in storage.iterate(SUMMARY, family_end(SUMMARY))]
+        storage.write_now([(key, None) for key in keys], sync=True)
 
 
 def _write(member: Member, method: str, requests: Iterable[Any]) -> int:

@@ -14,7 +14,7 @@ import trio
 
 from journal.rpc.pb import etcd_pb2 as pb
 from scripts.bench import etcd, tls
-from scripts.bench.aged.backlog import backlog_rows
+from scripts.bench.aged.backlog import backlog_rows, delete_summaries
 from scripts.bench.aged.member import COST_MAX, Member, cpu_ms
 from scripts.bench.aged.operations import FIRST_IN_LINE
 from scripts.bench.bench import Bench
@@ -45,8 +45,11 @@ async def aged_etcd(bench: Bench) -> list[Result]:
                     for at, channel in zip(endpoints, channels, strict=True)
                 ]
 
-            async def restart() -> None:
-                for step in (ours.cluster.stop, ours.cluster.start, ours.cluster.wait_ready):
+            async def restart(keeps_summaries: bool) -> None:
+                await trio.to_thread.run_sync(ours.cluster.stop)
+                for node in () if keeps_summaries else ours.cluster.nodes:
+                    await trio.to_thread.run_sync(delete_summaries, ours.cluster.node_folder(node))
+                for step in (ours.cluster.start, ours.cluster.wait_ready):
                     await trio.to_thread.run_sync(step)
                 for member in sides[0]:
                     member.pids = ours.cluster.running().values()

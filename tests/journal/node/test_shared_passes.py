@@ -12,8 +12,8 @@ import pytest
 from journal import decoding
 from journal.commits import commits, interest
 from journal.errors import RecordDamaged, RevisionCompacted
-from journal.node.fold import log_index, summaries, tails
-from journal.node.fold.summaries import Summarizer
+from journal.node.fold import log_index, summaries, summarizer, tails
+from journal.node.fold.summarizer import Summarizer
 from journal.node.fold.tails import TailHub
 from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Offer, Put
 from journal.paxos.messages import AcceptedValue
@@ -50,28 +50,38 @@ class Journal:
     """A key space with its ``TailHub``, and the plain list of all commits to compare with."""
 
     def __init__(self, recent_bytes: int = 0, *, summarizes: bool = False) -> None:
-        self._summarizes = summarizes
         self.world, self.commits = World(log_reach_bytes=1 << 20), []
         self._limits = replace(LIMITS, tail_recent_bytes_max=recent_bytes)
+        self.summarizes = False
         self.restart()
+        self.summarizes = summarizes
 
     def restart(self) -> None:
+        if self.summarizes:
+            self.flush()
         self.world.flush()
         self.world.crash()
         self.space = self.world.space
         self.hub = TailHub(self.space, LogStore(self.world.storage, LIMITS), self._limits)
-        self.events, self.summarizer = Events(self.space, self.hub.summaries), Summarizer(self.space)
+        self.events = Events(self.space, self.hub.summaries)
+        self.summarizer, self.flushed = Summarizer(self.space, self.hub), self.space.applied
 
     def offer(self, *offers: Offer, **options) -> None:
         folded = self.world.fold(value := entry(batch(*offers, **options)))
         self.commits += commits(folded.slot, value, folded.outcome)
-        if self._summarizes:
-            self.world.pending[-1][1].extend(self.summarizer.add(value, folded))
         self.hub.publish(AcceptedValue(folded.slot, Ballot.ZERO, value), folded)
 
     def flush(self) -> None:
         self.world.flush()
-        self.hub.flushed(self.space.applied)
+        self.flushed = self.space.applied
+        self.hub.flushed(self.flushed)
+        while self.summarizes and self.summarize_step():
+            pass
+
+    def summarize_step(self) -> bool:
+        if is_due := self.summarizer.is_due(self.flushed):
+            self.world.storage.write_now(self.summarizer.step(self.flushed), sync=True)
+        return is_due
 
     def watch(self, prefixes=(), exact=(), after=0):
         return self.hub.watch(interest(prefixes, exact), lambda: None, after)
@@ -194,15 +204,18 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (log_index, "ENTRIES_BYTES_MAX", [1, 10**6]),
         (tails, "FEW_CHANGES_DIVISOR", [0, 32]),
         (tails, "FEW_KEYS_MIN", [1, 8]),
-        (summaries, "SMALL_SLOT", [2, 16]),
-        (summaries, "RUN_SLOTS_MIN", [1, 3]),
-        (summaries, "RUN_SLOTS_MAX", [3, 20]),
+        (summarizer, "SMALL_SLOT", [2, 16]),
+        (summarizer, "RUN_SLOTS_MIN", [1, 3]),
+        (summarizer, "RUN_SLOTS_MAX", [3, 20]),
+        (summarizer, "STEP_SLOTS", [1, 64]),
+        (summarizer, "STEP_PUTS", [2, 128]),
+        (summarizer, "STEP_BYTES", [1, 10**6]),
         (summaries, "CACHE_BYTES_MAX", [0, 10**6]),
     ):
         monkeypatch.setattr(module, name, rng.choice(values))
     if seed % 4 > 1:
         interpret_passes(monkeypatch)
-    journal, readers = Journal(rng.choice([0, 2000, 10**6]), summarizes=seed % 5 > 0), []
+    journal, readers = Journal(rng.choice([0, 2000, 10**6]), summarizes=seed % 5 > 2), []
 
     def write() -> None:
         journal.offer(*[random_offer(rng) for _ in range(rng.choice([1, 1, 6]))])
@@ -223,6 +236,8 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         journal.restart()
     for turn in range(400):
         space, pending = journal.space, [reader for reader in readers if reader.watch.first is not None]
+        if 0 < seed % 5 <= 2:  # the summaries come late, while readers and a compaction pass them
+            journal.summarize_step()
         if turn == 150 and seed % 3 == 0:
             journal.world.compact(rng.randrange(space.revision // 2))
             journal.world.compact_all(50)

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
-import msgpack
 import pytest
 
 from journal.commits import interest
-from journal.entries import unpack_offers
 from journal.errors import RecordDamaged, RevisionCompacted
-from journal.node.fold import log_index, summaries, tails
+from journal.node.fold import log_index, summaries, summarizer, tails
 from journal.offers import Adjust, Delete, DeleteRange, Offer, Put
 from journal.rpc.etcd import events, keys
 from journal.rpc.etcd.events import WatchSpec
@@ -19,10 +17,9 @@ from journal.space import older, passes
 from journal.storage.log import LogStore
 from journal.storage.records import ACCEPTED, SUMMARY, family_end, number_key, number_of
 from tests.journal.node.cluster import running
-from tests.journal.node.test_disk import OFTEN, damage, fill, keys_of, storage_of
+from tests.journal.node.test_disk import OFTEN, damage, fill, storage_of
 from tests.journal.node.test_shared_passes import EtcdWatch, Journal, restarted
 from tests.journal.node.test_snapshots import SMALL, compact, load, trimmed
-from tests.journal.space.world import batch, entry
 
 RUN = 40
 OWN = list(range(10, 201, 10))
@@ -31,14 +28,14 @@ OWN = list(range(10, 201, 10))
 
 @pytest.fixture(autouse=True)
 def short_runs(monkeypatch):
-    monkeypatch.setattr(summaries, "RUN_SLOTS_MAX", RUN)
-    monkeypatch.setattr(summaries, "RUN_SLOTS_MIN", 4)
+    monkeypatch.setattr(summarizer, "RUN_SLOTS_MAX", RUN)
+    monkeypatch.setattr(summarizer, "RUN_SLOTS_MIN", 4)
     monkeypatch.setattr(tails, "NEAR_BYTES_MAX", -1)
 
 
 @pytest.fixture
 def slots_read(monkeypatch) -> list[int]:
-    """The slots whose entries are read from storage, one by one or in a row."""
+    """The slots whose entries were read from storage since the last restart, one by one or in a row."""
     slots, record, records = [], LogStore.record, LogStore.records
 
     def one(log, key):
@@ -50,6 +47,12 @@ def slots_read(monkeypatch) -> list[int]:
             slots.append(number_of(key))
             yield key, raw
 
+    def restart_and_forget(journal):
+        restart(journal)
+        slots.clear()
+
+    restart = Journal.restart
+    monkeypatch.setattr(Journal, "restart", restart_and_forget)
     monkeypatch.setattr(LogStore, "record", one)
     monkeypatch.setattr(LogStore, "records", several)
     return slots
@@ -66,7 +69,7 @@ def quiet(slots: int = 200, restart_at: int = 0, own: bytes = b"etcd/own/") -> J
 
 
 def stored(storage) -> list[int]:
-    return [number_of(key) for key, _raw in storage.iterate(SUMMARY, family_end(SUMMARY))]
+    return [number_of(key) for key, _raw in storage.iterate(number_key(SUMMARY, 1), family_end(SUMMARY))]
 
 
 @pytest.mark.parametrize("searches", [False, True])
@@ -108,7 +111,7 @@ def test_lone_reader_reads_each_entry_once_however_short_its_steps(slots_read):
 
 def test_reader_gets_past_two_summaries_that_begin_together(monkeypatch):
     journal = quiet()
-    monkeypatch.setattr(summaries, "RUN_SLOTS_MAX", 25)
+    monkeypatch.setattr(summarizer, "RUN_SLOTS_MAX", 25)
     journal.world.storage.write_now(
         [(key := number_key(SUMMARY, 25), quiet().world.storage.get(key))], sync=True
     )
@@ -175,13 +178,6 @@ def test_commits_are_those_of_the_log_even_if_a_value_begins_like_an_earlier_tex
     assert journal.hub.take(journal.watch([b"e", b"k"]), 1 << 18).commits == journal.commits
 
 
-def test_entry_from_before_1970_is_left_out():
-    journal = quiet(0)
-    _time_ms, batches = unpack_offers(entry(batch(Offer((Put(b"key", b""),)))))
-    value = b"\x01" + msgpack.packb([-1, batches])
-    assert journal.summarizer.add(value, journal.world.fold(value)) == ()
-
-
 def test_crowd_reads_each_summary_once(monkeypatch):
     journal = quiet()
     monkeypatch.setattr(journal.space.slots, "chain_at", checks := Mock(wraps=journal.space.slots.chain_at))
@@ -225,41 +221,11 @@ def test_lone_reader_that_wants_most_slots_samples_nothing_and_fills_no_cache(mo
 
 
 @pytest.mark.parametrize("readers", [1, 2])
-def test_slots_that_a_restart_left_without_a_summary_are_read_up_to_the_next_one(slots_read, readers):
-    journal = quiet(175, restart_at=55)
-    assert stored(journal.world.storage) == [40, 95, 135, 175]
-    assert journal.catch_up([journal.watch([b"etcd/own/"]) for _ in range(readers)])[0][-1] == OWN[:17]
-    assert set(slots_read) == {*OWN[:17], *range(41, 56)}
-
-
-MANY = [Put(b"x%d" % key, b"") for key in range(50)]
-
-
-@pytest.mark.parametrize(
-    ("small_slots", "offers", "summarized"),
-    [
-        (3, [Offer(tuple(MANY))], []),
-        (4, [Offer(tuple(MANY))], [4]),
-        (4, [Offer((MANY[0],))] * 50, [4]),
-        (4, [Offer((*MANY, DeleteRange(b"x", b"y")))], [4]),
-        (4, [Offer((Put(b"a", bytes(40_000)), Put(b"b", b"")))], [4]),
-        (4, [Offer((Put(b"a", b""),)), Offer((Put(b"b", bytes(40_000)),), expect=((b"b", 1),))], [4]),
-        (RUN - 1, [Offer((Put(b"a", bytes(40_000)),))], [RUN]),
-        (RUN - 1, [Offer(tuple(MANY))], [RUN]),
-    ],
-)
-def test_slot_ends_a_run_if_it_is_too_large_for_those_before(small_slots, offers, summarized):
-    journal = quiet(0)
-    for _ in range(small_slots):
-        journal.offer(Offer((Put(b"small", b""),)))
-    journal.offer(*offers)
-    journal.flush()
-    assert stored(journal.world.storage) == summarized
-
-
-def test_run_of_long_keys_ends_early(monkeypatch):
-    monkeypatch.setattr(summaries, "RUN_TEXT_BYTES_MAX", 99)
-    assert stored(quiet(9).world.storage) == [9]
+def test_slots_without_a_summary_are_read_up_to_the_next_one(slots_read, readers):
+    journal = quiet()
+    journal.world.storage.write_now([(number_key(SUMMARY, 80), None)], sync=True)
+    assert journal.catch_up([journal.watch([b"etcd/own/"]) for _ in range(readers)])[0][-1] == OWN
+    assert set(slots_read) == {*OWN, *range(41, 81)}
 
 
 def test_tail_gets_the_deletion_of_a_key_that_the_same_offer_created():
@@ -320,22 +286,12 @@ def test_lookups_of_superseded_versions_read_a_page_once_and_stop_at_their_limit
 
 def test_summaries_that_an_earlier_release_left_below_the_log_are_deleted_in_steps():
     journal = quiet()
-    left = list(journal.world.storage.iterate(SUMMARY, family_end(SUMMARY)))
+    left = list(journal.world.storage.iterate(number_key(SUMMARY, 1), family_end(SUMMARY)))
     journal.space.slots.base = 170
     for remaining in (3, 1, 1):
         journal.world.trim_step(2)
         journal.flush()
         assert stored(journal.world.storage) == [number_of(key) for key, _raw in left[-remaining:]]
-
-
-def test_run_that_is_trimmed_before_it_ends_gets_no_summary():
-    journal = Journal(summarizes=True)
-    for _ in range(9):
-        journal.offer(Offer((Put(b"key", b""),)))
-    journal.space.slots.base = 9
-    journal.offer(*[Offer((Put(b"other", b""),))] * 99)
-    journal.flush()
-    assert stored(journal.world.storage) == []
 
 
 def test_slots_of_neighbouring_revisions_are_found_without_a_search_each():
@@ -356,7 +312,7 @@ def test_lone_reader_skims_the_log_before_a_part_that_another_has_skimmed():
 async def test_nodes_store_summaries_and_delete_them_with_the_log_or_for_a_snapshot(
     autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr(summaries, "RUN_SLOTS_MAX", 10)
+    monkeypatch.setattr(summarizer, "RUN_SLOTS_MAX", 10)
     async with running(3, SMALL) as cluster:
         await load(cluster, 25)
         await cluster.until(lambda: all(len(stored(storage)) == 2 for storage in cluster.storages.values()))
@@ -364,6 +320,7 @@ async def test_nodes_store_summaries_and_delete_them_with_the_log_or_for_a_snaps
         lagging = next(number for number, node in cluster.nodes.items() if node is not leader)
         await cluster.kill(lagging)
         revisions = await load(cluster, 150, first=26)
+        await cluster.until(lambda: stored(leader.space.reader)[-1] == 170)
         await compact(cluster, revisions[-5])
         await trimmed(cluster)
         await cluster.start(lagging)
@@ -372,13 +329,16 @@ async def test_nodes_store_summaries_and_delete_them_with_the_log_or_for_a_snaps
         kept = [last for last in range(10, 176, 10) if last > leader.space.slots.base]
         assert stored(leader.space.reader) == kept and 0 < len(kept) < 15
         assert stored(cluster.storages[lagging]) == []
+        await load(cluster, 10, first=176)
+        await cluster.until(lambda: stored(cluster.storages[lagging]) == [185])
 
 
 async def test_scrub_drops_a_damaged_summary_while_the_node_runs(autojump_clock, monkeypatch):
-    monkeypatch.setattr(summaries, "RUN_SLOTS_MAX", 5)
+    monkeypatch.setattr(summarizer, "RUN_SLOTS_MAX", 5)
     async with running(1, OFTEN) as cluster:
         await fill(cluster)
         storage = storage_of(cluster, 1)
-        damage(storage, key := keys_of(storage, SUMMARY)[0])
+        await cluster.until(lambda: stored(storage))
+        damage(storage, key := number_key(SUMMARY, stored(storage)[0]))
         await cluster.until(lambda: storage.get(key) is None)
         assert not cluster.failures
