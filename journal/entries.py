@@ -25,6 +25,9 @@ _COPIED_BYTES_MAX = 8 * 1024
 """Copying an entry of this size costs less than reading it through a view."""
 _OFFERS_HEADER = struct.Struct(">BBBQBI")  # kind, fixarray 2, uint64, time, array32, count
 
+UNREADABLE = (ProtocolViolation, ValueError, TypeError, LookupError, OverflowError)
+"""Exceptions that reading an entry may raise, if it was never validated (``EntryValidator``)."""
+
 
 def pack_offers(time_ms: int, batches: Sequence[bytes]) -> bytes:
     """Return an entry of packed client batches. ``time_ms`` is the leader's wall clock; informational."""

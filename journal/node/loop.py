@@ -329,7 +329,7 @@ class NodeLoop:
         if self._catch_up.is_installing or self._folding.is_mid_slot:
             return
         self._maintenance.propose_compaction(now, self._compact_as_due, may_propose=not self._stopping)
-        self._maintenance.delete_compacted(now)
+        self._maintenance.advance(now)
 
     def _log_stalls(self) -> None:
         stalls = {"cannot_commit": self._core.stalled_s > 0, "disk_hangs": self._core.disk_hangs}

@@ -174,7 +174,7 @@ def _state(node: Node, status: NodeStatus) -> Iterator[Metric]:
     yield gauge("synod_compacted_revision", "The oldest revision that can be read.", status.compacted)
     yield gauge(
         "synod_compacting",
-        "1 while history is being removed or summarized, or live keys indexed.",
+        "1 while history is being removed, live keys indexed, or old log summarized.",
         node.is_compacting,
     )
     yield gauge("synod_applied_slot", "The last slot folded.", status.applied)

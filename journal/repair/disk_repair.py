@@ -153,7 +153,7 @@ class DiskRepair:
             )
             return [(key, None)]
         if family == SUMMARY:
-            self._log_damage(error, "it is dropped: tails read those slots from the log")
+            self._log_damage(error, "it is dropped, since the log has all that it held")
             return [(key, None)]
         if family == SPANS:
             self._log_damage(error, "it is rebuilt from the keys")

@@ -31,6 +31,7 @@ from journal.storage.records import (
     SPACE_FAMILIES,
     SPANS,
     STATE,
+    SUMMARY,
     family_end,
     number_of,
     verify_checksum,
@@ -95,7 +96,7 @@ async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
     [folded] = msgpack.unpackb(verify_checksum(REBUILD, stored))
     if maintenance := maintenance_writes(storage):  # version 1.0.0 wrote the mark without them
         await storage.write(maintenance, sync=False)
-    for family in (*SPACE_FAMILIES, SPANS):
+    for family in (*SPACE_FAMILIES, SPANS, SUMMARY):
         start, stop = family, family_end(family)
         while keys := [key for key, _value in islice(storage.iterate(start, stop), RECORDS_PER_BATCH)]:
             await storage.write([(key, None) for key in keys], sync=False)

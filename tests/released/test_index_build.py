@@ -7,8 +7,10 @@ import random
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
+from itertools import islice
 from pathlib import Path
 
+import grpc
 import pytest
 import trio
 
@@ -17,6 +19,7 @@ from journal.limits import Limits
 from journal.node.fold.summaries import Summaries
 from journal.node.fold.summarizer import RUN_SLOTS_MAX
 from journal.offers import Delete, Offer, Put
+from journal.rpc.pb import etcd_pb2 as pb
 from journal.snapshots.verify import verify
 from journal.space import Space
 from journal.space.spans import read_spans
@@ -139,22 +142,34 @@ def test_build_of_the_summaries_survives_kills_and_a_rollback(fourth: Released, 
     folder, nodes = tmp_path / "node-1", Nodes(tmp_path, 24, count=1)
     released = "-c", RELEASED_NODE, str(fourth.source())
     own: dict[int, bytes] = {}
+    latest: dict[bytes, tuple[int, int]] = {}
+    origins: list[tuple[int, int]] = []  # the create revision and the version of each of those puts
 
     def write(journal: SyncJournal, runs: int) -> None:
         for number in range(runs * RUN_SLOTS_MAX):
-            key, value = b"k%02d" % (number % 50), b"%d" % len(own)
+            key, value = b"etcd/k%02d" % (number % 50), b"%d" % len(own)
             revision = journal.offer(Offer((Put(key, value),)))
-            if key.startswith(b"k1"):
-                own[revision] = value
+            if key.startswith(b"etcd/k1"):
+                created, version = latest.get(key, (revision, 0))
+                own[revision], latest[key] = value, (created, version + 1)
+                origins.append(latest[key])
 
     def check(journal: SyncJournal) -> None:
         received: dict[int, bytes | None] = {}
-        with journal.tail(0, [b"k1"]) as tail:
+        with journal.tail(0, [b"etcd/k1"]) as tail:
             for message in tail:
                 received.update({commit.revision: commit.changes[0].value for commit in message.commits})
                 if max(own) in received:
                     break
         assert received == own
+        with grpc.insecure_channel(nodes.endpoints[1]) as channel:
+            watch = channel.stream_stream(
+                "/etcdserverpb.Watch/Watch", pb.WatchRequest.SerializeToString, pb.WatchResponse.FromString
+            )
+            create = pb.WatchCreateRequest(key=b"k1", range_end=b"k2", start_revision=1)
+            responses = watch(iter([pb.WatchRequest(create_request=create)]), timeout=60)
+            events = islice((event.kv for response in responses for event in response.events), len(own))
+            assert [(kv.create_revision, kv.version) for kv in events] == origins
 
     with running(nodes, *released, create=True) as journal:
         write(journal, 12)

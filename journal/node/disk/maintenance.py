@@ -45,7 +45,7 @@ INDEX_TURN_S = 0.01
 """Time budget per tick for the index of live keys. It is larger, because reads are slow meanwhile."""
 SUMMARY_STEPS_PER_TURN = 100
 SUMMARY_TURN_S = 0.005
-"""Time budget per tick for summaries. Keeping up with the fold takes a tenth of it at most."""
+"""Time budget per tick for summaries. Only a backlog needs all of it."""
 SUMMARY_BACKLOG_SLOTS = 4_096
 """With more slots than this to summarize, even an idle node uses every tick for them, and logs it."""
 COPY_ROUND_S = 2.0
@@ -172,7 +172,7 @@ class Maintenance:
             asked, is_full = disk_space.requested_compaction(now), disk_space.needs_space(now)
             self._compactor.propose(now, compact, asked=asked, is_full=is_full)
 
-    def delete_compacted(self, now: float) -> None:
+    def advance(self, now: float) -> None:
         """Delete a bounded amount of compacted history and of log entries that are no longer needed, and
         advance the index of live keys and the summaries."""
         is_quiet = self._writer.logged_bytes - self._logged_at_tick <= QUIET_BYTES or self._disk_space.is_low
@@ -217,8 +217,13 @@ class Maintenance:
             self._log.info("index.built", seconds=round(now - self._building_since, 1))
             self._building_since = None
 
+    @property
+    def _has_room_for_summaries(self) -> bool:
+        """False a little before the disk is low, since that would cost history."""
+        return self._disk_space.spare_bytes > self._config.limits.disk_reserve_bytes // 4
+
     def _summarize(self, now: float) -> None:
-        if self._disk_space.is_low:
+        if not self._has_room_for_summaries:
             return
         summarizer, flushed, began = self._summarizer, self._writer.flushed, self._clock.now()
         if self._summarizing_since is None and (slots := summarizer.lag(flushed)) > SUMMARY_BACKLOG_SLOTS:
@@ -253,7 +258,7 @@ class Maintenance:
     def is_compacting(self) -> bool:
         """True while compacted history or unneeded log entries are being deleted, live keys indexed, or a
         backlog summarized."""
-        is_summarizing = self._summarizing_since is not None and not self._disk_space.is_low
+        is_summarizing = self._summarizing_since is not None and self._has_room_for_summaries
         has_work = self._is_trimming or self._space.is_compacting or self._space.is_indexing or is_summarizing
         return has_work and not self._writer.is_holding_back
 

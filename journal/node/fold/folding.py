@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
-from journal.entries import KIND_COMPACTION, KIND_OFFERS, kind_of, unpack_offers
-from journal.errors import EntryUnreadable, ProtocolViolation
+from journal.entries import KIND_COMPACTION, KIND_OFFERS, UNREADABLE, kind_of, unpack_offers
+from journal.errors import EntryUnreadable
 from journal.intake.admission import Admission
 from journal.intake.entry_check import EntryValidator
 from journal.node.config import Environment
@@ -33,9 +33,6 @@ STEPS_DIVISOR: Final = 4
 every time, and other work must still make progress between iterations, even on a busy machine."""
 LONG_S: Final = 0.1
 """Once one slot has been folding this long, keep-alives do not wait for it, and reads do not time out."""
-
-UNREADABLE = (ProtocolViolation, ValueError, TypeError, LookupError, OverflowError)
-"""Exceptions that the fold may raise for an entry that was never validated (``EntryValidator``)."""
 
 
 class Folding:

@@ -16,14 +16,24 @@ from typing import Final
 
 import msgpack
 
-from journal.commits import Change, Commit, commits, outcome_head
+from journal.commits import OUTCOME_HEAD, Change, Commit, commits
+from journal.entries import UNREADABLE
 from journal.errors import RecordDamaged
 from journal.node.fold.log_index import FoldedLog
 from journal.space import Space
-from journal.space.passes import DELETED, ROW, ROW_BITS, UNPLACED, FoldedSlot
+from journal.space.passes import DELETED, ROW, ROW_BITS, UNPLACED
 from journal.space.record import HEAD_BYTES, VERSION, parse
 from journal.storage import Write
-from journal.storage.records import NUMBER, SUMMARIZED, SUMMARY, number_key, verify_checksum, with_checksum
+from journal.storage.log import GONE
+from journal.storage.records import (
+    NUMBER,
+    OUTCOME,
+    SUMMARIZED,
+    SUMMARY,
+    number_key,
+    verify_checksum,
+    with_checksum,
+)
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
 
@@ -35,23 +45,22 @@ RUN_SLOTS_MIN: Final = 32
 """A shorter run costs less to read than its summary."""
 RUN_SLOTS_MAX, RUN_TEXT_BYTES_MAX = 512, 256 * 1024
 """A run ends at this many slots, or bytes of keys, clients and labels."""
+RUN_SPAN_MAX: Final = 2_048
+"""It also ends after so many slots in all, with those that made no revision, since a start reads it again."""
 SOUGHT_BYTES: Final = 16
 """A value is sought in its entry by this many bytes, since a search prepares for all of its text."""
 STEP_SLOTS, STEP_PUTS, STEP_BYTES = 64, 128, 256 * 1024
-"""A step reads so many slots, or what so many puts superseded, in about a millisecond."""
+"""Limits on what a step reads: slots, or the versions that puts superseded, and their bytes."""
 
 
-def _decode_if_small(folded: FoldedSlot, size_max: int) -> tuple[list[Commit], list[Change]] | None:
-    """Return the commits of a slot and all their changes; None if it is too large for a summary."""
-    is_long = folded.size > SHARED_SLOT_BYTES_MAX
-    revisions = folded.last + 1 - folded.first
-    if revisions > (1 if is_long else size_max) or len(folded.outcome) > SHARED_SLOT_BYTES_MAX:
-        return None  # known without decoding
-    slot_commits = commits(folded.slot, folded.entry, folded.outcome)  # ``decoded`` would keep them in memory
-    changes = [change for commit in slot_commits for change in commit.changes]
-    if is_long and (len(changes) != 1 or folded.size - len(changes[0].value or b"") > SHARED_SLOT_BYTES_MAX):
-        return None
-    return (slot_commits, changes) if len(changes) <= size_max else None
+def _may_be_small(revisions: int, outcome_bytes: int, size_max: int) -> bool:
+    """Return False if a slot is too large for a summary, whatever its entry has."""
+    return revisions <= size_max and outcome_bytes <= SHARED_SLOT_BYTES_MAX
+
+
+def _is_small(slot_bytes: int, changes: list[Change], size_max: int) -> bool:
+    own_bytes = len(changes[0].value or b"") if len(changes) == 1 else 0
+    return len(changes) <= size_max and slot_bytes - own_bytes <= SHARED_SLOT_BYTES_MAX
 
 
 def _value_places(entry: bytes, changes: Iterable[Change]) -> list[tuple[int, int]] | None:
@@ -80,8 +89,7 @@ class _Run:
     first_slot: Slot
     last: int = 0
     last_slot: int = 0
-    outcome: bytes = b""
-    """That of the last slot."""
+    chain: bytes = b""
     keys: list[bytes] = field(default_factory=list)
     rows: list[bytes] = field(default_factory=list)
     authors: dict[tuple[bytes, str], int] = field(default_factory=dict)
@@ -95,40 +103,33 @@ class _Run:
     """True once a step's worth of those versions could not be read together."""
     is_closed: bool = False
 
-    def add(self, folded: FoldedSlot, slot_commits: list[Commit], changes: list[Change]) -> None:
-        """Add a slot, given its commits and all their changes."""
-        places = _value_places(folded.entry, changes)
+    def add_rows(self, slot_commits: list[Commit], places: list[tuple[int, int]] | None, count: int) -> None:
+        """Add the ``count`` changes of a slot, whose values are at ``places``."""
         remaining = repeat((UNPLACED, 0)) if places is None else iter(places)
-        self.unplaced += len(changes) if places is None else 0
-        for revision, slot, time_ms, client, sequence, label, of_commit in slot_commits:
+        self.unplaced += count if places is None else 0
+        for revision, slot, time_ms, client, sequence, label, changes in slot_commits:
             if (author := self.authors.get((client, label))) is None:
                 author = self.authors[client, label] = len(self.authors)
                 self.text_bytes += len(client) + len(label)
-            for key, value, lease in of_commit:
+            for key, value, lease in changes:
                 self.rows.append(ROW.pack(slot, revision, *next(remaining), lease, time_ms, sequence, author))
                 self.keys.append(key)
                 self.text_bytes += len(key)
                 if value is not None:
                     self.puts.append((key, revision))
-        self.slots += 1
-        self.last, self.last_slot, self.outcome = folded.last, folded.slot, folded.outcome
-
-    @property
-    def is_full(self) -> bool:
-        return self.slots >= RUN_SLOTS_MAX or self.text_bytes >= RUN_TEXT_BYTES_MAX
 
     def record(self) -> Write:
         order = sorted(range(len(self.keys)), key=self.keys.__getitem__)
         places = [row << ROW_BITS | position for position, row in enumerate(order)]
         columns = msgpack.packb([*zip(*sorted(self.overwritten), strict=True)] or [(), (), ()])
-        bounds = self.last, self.first_slot, self.last_slot, outcome_head(self.outcome).chain
+        bounds = self.last, self.first_slot, self.last_slot, self.chain
         tables = sorted(self.keys), places, b"".join(self.rows), [*self.authors], self.unplaced, columns
         key = number_key(SUMMARY, self.last)
         return key, with_checksum(key, NUMBER.pack(self.first) + msgpack.packb([*bounds, *tables]))
 
 
 class Summarizer:
-    """Divides the stored log into runs of small slots, and summarizes each. A snapshot needs a new one."""
+    """Divides the stored log into runs of small slots, and summarizes each. Make a new one for a snapshot."""
 
     def __init__(self, space: Space, log: FoldedLog) -> None:
         self._space = space
@@ -167,35 +168,49 @@ class Summarizer:
         """Add the next slots to the run, until it closes at the latest."""
         if self._read < self._space.slots.first - 1:
             self._read, self._run = self._space.slots.first - 1, None
-        before, bytes_left = self._read, STEP_BYTES
-        last = Slot(min(before + STEP_SLOTS, flushed))
-        try:
-            for folded in self._log.slots_from(Slot(before + 1), last):
-                self._read, bytes_left = folded.slot, bytes_left - folded.size
-                self._add(folded)
-                if bytes_left <= 0 or (self._run is not None and self._run.is_closed):
-                    break
-        except RecordDamaged:  # its repair may never come
-            self._read += 1
-            self._close()
-        if self._read == before:  # none made a revision. After one that did, damage ends them silently.
-            self._read = last
+        bytes_left = STEP_BYTES
+        for slot in range(self._read + 1, min(self._read + STEP_SLOTS, flushed) + 1):
+            self._read = slot
+            try:
+                bytes_left -= self._add(Slot(slot))
+            except RecordDamaged:  # its repair may never come
+                self._close()
+            except (*UNREADABLE, struct.error):  # such as a time before 1970, which the fold accepts
+                self._run = None  # it may have a part of the slot
+            if (run := self._run) is not None and slot - run.first_slot >= RUN_SPAN_MAX:
+                run.is_closed = True
+            if bytes_left <= 0 or (run is not None and run.is_closed):
+                break
 
-    def _add(self, folded: FoldedSlot) -> None:
+    def _add(self, slot: Slot) -> int:
+        """Add ``slot`` to the run, or close the run before it. Return the bytes read."""
+        if (outcome := self._space.slots.outcome(slot)) is None:
+            raise RecordDamaged(number_key(OUTCOME, slot), GONE)
+        chain, before, after = OUTCOME_HEAD.unpack_from(outcome)
+        if after == before:
+            return len(outcome)
         size_max, self._credit = min(self._credit + SMALL_SLOT, LARGEST_SLOT), 0
-        is_readable = folded.last > self._space.compacted
-        if not is_readable or (decoded := _decode_if_small(folded, size_max)) is None:
+        if before < self._space.compacted or not _may_be_small(after - before, len(outcome), size_max):
             self._close()
-            return
-        slot_commits, changes = decoded
-        self._credit = size_max - max(len(slot_commits), len(changes))
-        run = self._run = self._run or _Run(folded.first, folded.slot)
-        try:
-            run.add(folded, slot_commits, changes)
-        except struct.error:  # the fold accepts a time before 1970
-            self._run = None
-        if run.is_full:
+            return len(outcome)
+        entry = self._log.entry_at(slot)
+        size = len(entry) + len(outcome)
+        if size > SHARED_SLOT_BYTES_MAX and after - before > 1:  # known without decoding
             self._close()
+            return size
+        slot_commits = commits(slot, entry, outcome)
+        changes = [change for commit in slot_commits for change in commit.changes]
+        if not _is_small(size, changes, size_max):
+            self._close()
+            return size
+        self._credit = size_max - max(after - before, len(changes))
+        run = self._run = self._run or _Run(before + 1, slot)
+        run.add_rows(slot_commits, _value_places(entry, changes), len(changes))
+        run.slots += 1
+        run.last, run.last_slot, run.chain = after, slot, chain
+        if run.slots >= RUN_SLOTS_MAX or run.text_bytes >= RUN_TEXT_BYTES_MAX:
+            self._close()
+        return size
 
     def _close(self) -> None:
         if self._run is None or self._run.slots < RUN_SLOTS_MIN:
@@ -205,12 +220,14 @@ class Summarizer:
 
     def _look_up(self, run: _Run) -> None:
         """Add the versions that the run's next puts superseded. Readers take any other key as new, so a run
-        with one that cannot be read is dropped."""
+        is dropped unless all can be read."""
+        if run.puts[0][1] <= self._space.slots.oldest_tail:  # a new run will begin after the compaction
+            self._read, self._run = run.first_slot - 1, None
+            return
         count, bytes_max = (1, sys.maxsize) if run.looks_up_singly else (STEP_PUTS, STEP_BYTES)
-        oldest = self._space.slots.oldest_tail
-        puts = [put for put in run.puts[:count] if put[1] > oldest]
+        puts = run.puts[:count]
         try:
-            heads = self._space.versions.superseded_by(puts, bytes_max) if puts else {}
+            heads = self._space.versions.superseded_by(puts, bytes_max)
         except RecordDamaged:
             heads = None
         if heads is not None:

@@ -315,7 +315,8 @@ class TailHub:
         if not wide:
             return False
         summary = self.summaries.reaching(first)
-        if summary is None or summary.first - first > RUN_SLOTS_MAX:  # the newest slots have none yet
+        # Less than a run without a summary, such as the newest slots, is not worth a search.
+        if summary is None or summary.first - first > RUN_SLOTS_MAX:
             return watch.is_busy and self._space.revision - first <= RUN_SLOTS_MAX
         # Summaries are so cheap that only a search of few keys with few changes can beat them.
         watch.is_busy = (

@@ -12,10 +12,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from journal.entries import KIND_COMPACTION, KIND_MEMBERSHIP, KIND_OFFERS, NOOP, pack_compaction, pack_offers
+from journal.entries import (
+    KIND_COMPACTION,
+    KIND_MEMBERSHIP,
+    KIND_OFFERS,
+    NOOP,
+    UNREADABLE,
+    pack_compaction,
+    pack_offers,
+)
 from journal.errors import EntryUnreadable, ProtocolViolation
 from journal.intake.entry_check import DECODED_BYTES_MAX, EntryValidator, check_entry
-from journal.node.fold.folding import UNREADABLE
 from journal.offers import Adjust, DeleteRange, LeaseGrant, Offer, Put, pack_batch, pack_offer
 from journal.paxos.acceptor import Acceptor
 from journal.paxos.membership import membership_of

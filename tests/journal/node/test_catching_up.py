@@ -131,7 +131,7 @@ async def test_compaction_progresses_under_load(
             writer.space([(b"x", None)], 0.0)  # stands for a fold's result
             for _ in range(2):
                 before = len(writer.space_writes)
-                maintenance.delete_compacted(0.0)
+                maintenance.advance(0.0)
                 queued.append(len(writer.space_writes) - before)
             await writer.write_rest()
             writer.flush()
@@ -154,7 +154,7 @@ async def test_values_held_only_in_the_log_are_copied_to_the_key_space_only_when
         await compact(cluster, revisions[-1])
         for _tick in range(200):
             writer.logged_bytes += QUIET_BYTES + 1
-            maintenance.delete_compacted(0.0)
+            maintenance.advance(0.0)
             await writer.write_rest()
         assert late.settled == settled and late.has_unsettled(node.space.compacted)
         await cluster.until(lambda: not late.has_unsettled(node.space.compacted))
@@ -181,12 +181,12 @@ async def test_an_idle_node_leaves_little_of_the_log_to_replay_at_its_next_start
         monkeypatch.setattr(unstored, "IDLE_BYTES", 5 * unstored.SLOT_BYTES)
         monkeypatch.setattr(unstored, "IDLE_STEP_BYTES", 2 * unstored.SLOT_BYTES)
         writer.logged_bytes += QUIET_BYTES + 1
-        maintenance.delete_compacted(0.0)
+        maintenance.advance(0.0)
         with monkeypatch.context() as low:
             low.setattr(type(node.parts.disk_space), "is_low", True)
             await trio.sleep(1)
             assert await replayed() == 30
-        maintenance.delete_compacted(0.0)
+        maintenance.advance(0.0)
         assert await replayed() == 28
         await trio.sleep(5)
         assert 3 <= await replayed() <= 7

@@ -13,6 +13,7 @@ from journal.node.disk import maintenance
 from journal.node.disk.capacity import DiskSpace
 from journal.node.fold import summarizer
 from journal.offers import Delete, DeleteRange, Offer, Put
+from journal.repair import rebuild
 from journal.space import older
 from journal.storage.records import ACCEPTED, ENDED, OUTCOME, SUMMARIZED, SUMMARY, family_end, number_key
 from journal.storage.state import read_state
@@ -21,7 +22,7 @@ from tests.journal.node.cluster import running
 from tests.journal.node.test_shared_passes import Journal
 from tests.journal.node.test_snapshots import load
 from tests.journal.node.test_summaries import OWN, RUN, quiet, short_runs, slots_read, stored  # noqa: F401
-from tests.journal.space.world import batch, entry
+from tests.journal.space.world import LIMITS, batch, entry
 
 MANY = [Put(b"x%d" % key, b"") for key in range(50)]
 ALL_RUNS = [40, 80, 120, 160, 200]
@@ -196,30 +197,66 @@ def test_steps_read_a_bounded_number_of_bytes(monkeypatch, slots_read):  # noqa:
 
 
 @pytest.mark.parametrize("is_trimmed", [False, True])
-@pytest.mark.parametrize("steps_before", range(5))
-def test_compaction_may_overtake_the_build(steps_before, is_trimmed):
-    journal = unsummarized()
+@pytest.mark.parametrize(("steps_before", "first"), [(0, 156), (9, 156), (10, 156), (11, 121)])
+def test_compaction_may_overtake_the_build_and_leaves_no_summary_incomplete(steps_before, first, is_trimmed):
+    """Step 10 reads the run from 121 to 160, and step 11 looks up what it superseded."""
+    journal, whole = unsummarized(), quiet().space.versions.superseded_between(1, 200, 1 << 20)
     for _ in range(steps_before):
         journal.summarize_step()
-    early = stored(journal.world.storage)
     journal.world.compact(155)
     journal.world.compact_all(50)
     if is_trimmed:
         journal.world.trim_step(1_000)
     journal.flush()
     finish(journal)
-    assert stored(journal.world.storage) == [*early, 195]
+    summary = journal.hub.summaries.reaching(156)
+    ends = sorted(end for (_key, end), _head in summary.heads_in(b"a", b"z"))
+    assert summary.first == first and ends == list(range(first, summary.last + 1))
+    assert all(whole[put].startswith(head) for put, head in summary.heads_in(b"a", b"z"))
     assert journal.catch_up([journal.watch([b"etcd/own/"], after=155)])[0] == [OWN[15:]]
 
 
-async def test_idle_node_summarizes_at_full_speed_once_its_disk_is_no_longer_low(autojump_clock, monkeypatch):
+async def test_rebuild_of_the_key_space_drops_what_was_summarized_from_it():
+    journal = unsummarized()
+    storage = journal.world.storage
+    storage.write_now([(number_key(ENDED, 100), None)], sync=True)
+    finish(journal)
+    assert records(journal) != records(quiet())
+    await rebuild.mark(storage)
+    await rebuild.rebuild(storage, LIMITS)
+    journal.restart()
+    finish(journal)
+    assert records(journal) == records(quiet())
+
+
+def test_slots_without_a_revision_are_not_read_and_do_not_hold_the_position_back(monkeypatch, slots_read):  # noqa: F811
+    monkeypatch.setattr(summarizer, "RUN_SPAN_MAX", RUN)
+    journal = quiet(1)
+    for _ in range(3 * RUN):
+        journal.offer(Offer((Put(b"key", b""),), expect=((b"absent", 1),)))
+    journal.flush()
+    assert slots_read == [1] and stored(journal.world.storage) == [1]
+    journal.restart()
+    assert journal.summarizer.lag(journal.flushed) < RUN
+
+
+def test_entry_that_cannot_be_decoded_only_loses_its_run(monkeypatch):
+    journal, commits = unsummarized(), summarizer.commits
+    monkeypatch.setattr(
+        summarizer, "commits", lambda slot, *rest: commits(slot, *rest) if slot != 50 else None
+    )
+    finish(journal)
+    assert stored(journal.world.storage) == [40, 90, 130, 170]
+
+
+async def test_idle_node_summarizes_at_full_speed_once_its_disk_has_room(autojump_clock, monkeypatch):
     monkeypatch.setattr(maintenance, "SUMMARY_BACKLOG_SLOTS", 10)
     monkeypatch.setattr(maintenance, "SUMMARY_STEPS_PER_TURN", 1)
     monkeypatch.setattr(summarizer, "STEP_SLOTS", 1)
     async with running(1) as cluster:
         node = await cluster.leader()
         with monkeypatch.context() as patch:
-            patch.setattr(DiskSpace, "is_low", True)
+            patch.setattr(DiskSpace, "spare_bytes", 1)
             await load(cluster, 2 * RUN)
             await trio.sleep(5)
             assert not stored(node.space.reader) and not node.is_compacting

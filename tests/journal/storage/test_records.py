@@ -42,6 +42,7 @@ def test_each_record_type_has_its_own_one_byte_key_prefix() -> None:
         name: value for name, value in vars(records).items() if name.isupper() and type(value) is bytes
     }
     del families["PROMISED_AGAIN"], families["MEMBERSHIP_AGAIN"]  # aliases, from journal.moved
+    assert families.pop("SUMMARIZED") == records.number_key(records.SUMMARY, 0)
     assert len(families) >= 13
     assert len(set(families.values())) == len(families), families
     assert all(len(value) == 1 for value in families.values())
