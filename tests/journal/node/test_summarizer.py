@@ -216,6 +216,18 @@ def test_compaction_may_overtake_the_build_and_leaves_no_summary_incomplete(step
     assert journal.catch_up([journal.watch([b"etcd/own/"], after=155)])[0] == [OWN[15:]]
 
 
+@pytest.mark.parametrize("step_slots", [RUN // 2, RUN])
+def test_run_that_is_compacted_before_it_is_stored_gets_no_summary(monkeypatch, step_slots):
+    monkeypatch.setattr(summarizer, "STEP_SLOTS", step_slots)
+    monkeypatch.setattr(summarizer, "STEP_PUTS", step_slots)
+    journal = unsummarized()
+    for _read_and_look_up in range(2):
+        journal.summarize_step()
+    journal.space.slots.first, journal.space.slots.base = 156, 155
+    finish(journal)
+    assert stored(journal.world.storage) == [195] and journal.hub.summaries.reaching(156).first == 156
+
+
 async def test_rebuild_of_the_key_space_drops_what_was_summarized_from_it():
     journal = unsummarized()
     storage = journal.world.storage
