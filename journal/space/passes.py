@@ -115,7 +115,7 @@ def small_entries(log: LogStore, first: Any, last: Any) -> dict[int, bytes]:
     """Return the entries of stored slots from ``first`` to ``last``, up to a damaged one, and for as long as
     they are small: reading a large one costs no more by itself."""
     entries: dict[int, bytes] = {}
-    bytes_left = 8 * SMALL_ENTRY_BYTES
+    bytes_left = 48 * SMALL_ENTRY_BYTES
     for key, raw in log.records(first, min(last, first + SMALL_ENTRIES_MAX)):
         bytes_left += SMALL_ENTRY_BYTES - len(raw)
         if bytes_left < 0 or len(key) != 9:
@@ -199,7 +199,7 @@ def read_rows(
 ) -> tuple[Revision, int]:
     """Append to ``picked`` the commits with the changes at the sorted ``places`` of a ``Summary``, after
     revision ``after`` and up to ``until``. Stops after ``bytes_max``. Returns the last revision covered, and
-    the bytes left. Values are cut from ``entries``, or from those of ``log``, a ``log_index.FoldedLog``."""
+    the bytes left. Values are cut from ``entries``, or else from those of ``log`` (``log_index``)."""
     keys, rows, authors = summary.keys, summary.rows, summary.authors
     new, bits, row_bytes = tuple.__new__, ROW_BITS, ROW.size
     index = entry_slot = 0

@@ -47,6 +47,8 @@ from journal.util.lru import LruCache, SpanCache
 STRETCHES_BYTES_MAX: Final = 32 * 1024 * 1024
 DECODED_BYTES_MAX: Final = 64 * 1024 * 1024
 ENTRIES_BYTES_MAX: Final = 32 * 1024 * 1024
+LONG_SLOTS_BYTES_MAX, LONG_SLOT_BYTES = 16 * 1024 * 1024, 16 * 1024
+"""The size of the cache of long slots in summaries, and the least size of one."""
 LEAD_BYTES_MAX: Final = DECODED_BYTES_MAX // 3
 """A step decodes nothing after it has passed stretches of this decoded size."""
 STEP_WORK_MAX: Final = 6_000
@@ -178,6 +180,28 @@ class FoldedLog(Protocol):
         ...
 
 
+class _LongSlots:
+    """Reads single slots, and caches the long ones, from which each reader of a crowd may want one change."""
+
+    def __init__(self, log: FoldedLog) -> None:
+        self._log = log
+        self._cache: LruCache[int, bytes | FoldedSlot] = LruCache(LONG_SLOTS_BYTES_MAX)
+
+    def entry_at(self, slot: int) -> bytes:
+        if not isinstance(entry := self._cache.get(slot), bytes):
+            entry = self._log.entry_at(slot)
+            if len(entry) >= LONG_SLOT_BYTES:
+                self._cache.put(slot, entry, len(entry))
+        return entry
+
+    def slot_at(self, slot: int) -> FoldedSlot:
+        if not isinstance(folded := self._cache.get(slot), FoldedSlot):
+            folded = self._log.slot_at(slot)
+            if folded.size >= LONG_SLOT_BYTES:
+                self._cache.put(slot, folded, 2 * folded.size)  # it keeps its commits too
+        return folded
+
+
 class LogIndex:
     """Selects the commits that changed some key ranges. The errors of ``log`` pass through."""
 
@@ -189,6 +213,7 @@ class LogIndex:
         """The commits of stretches and of single slots, by their first and last slot."""
         self._entries: LruCache[Revision, tuple[dict[int, bytes], int]] = LruCache(ENTRIES_BYTES_MAX)
         """The small entries of summaries and their size, by first revision."""
+        self._long_slots = _LongSlots(log)
         self._skimmed: deque[range] = deque(maxlen=SKIMS_KEPT)
         """The revisions that were skimmed last. Whoever else comes that way builds the index."""
 
@@ -257,7 +282,7 @@ class LogIndex:
             entries = self._entries_of(summary, step) if is_dense or self._entries.get(summary.first) else {}
             step.work += len(places) * (1 if len(entries) >= len(places) else SEEK_WORK)
             last, step.bytes_left = read_rows(
-                summary, places, entries, self._log, step.last, last, step.bytes_left, step.commits
+                summary, places, entries, self._long_slots, step.last, last, step.bytes_left, step.commits
             )
         step.work += SEEK_WORK + len(ranges) + summary.size // SUMMARY_BYTES_PER_WORK
         if step.is_alone and last == summary.last:

@@ -39,8 +39,8 @@ from journal.util.lazy import dataclass
 
 SMALL_SLOT, LARGEST_SLOT = 8, 256
 """Limits on the mean size of a run's slots, and on that of each: its revisions or its changes, if more."""
-SHARED_SLOT_BYTES_MAX: Final = 32 * 1024
-"""Limit on the bytes of a slot, beside the value of its only change, since a reader reads it whole."""
+LONG_OUTCOME_BYTES: Final = 16 * 1024
+"""A longer outcome may list a million deleted keys, so its lists are measured before the slot is decoded."""
 RUN_SLOTS_MIN: Final = 32
 """A shorter run costs less to read than its summary."""
 RUN_SLOTS_MAX, RUN_TEXT_BYTES_MAX = 512, 256 * 1024
@@ -53,14 +53,13 @@ STEP_SLOTS, STEP_PUTS, STEP_BYTES = 64, 128, 256 * 1024
 """Limits on what a step reads: slots, or the versions that puts superseded, and their bytes."""
 
 
-def _may_be_small(revisions: int, outcome_bytes: int, size_max: int) -> bool:
-    """Return False if a slot is too large for a summary, whatever its entry has."""
-    return revisions <= size_max and outcome_bytes <= SHARED_SLOT_BYTES_MAX
-
-
-def _is_small(slot_bytes: int, changes: list[Change], size_max: int) -> bool:
-    own_bytes = len(changes[0].value or b"") if len(changes) == 1 else 0
-    return len(changes) <= size_max and slot_bytes - own_bytes <= SHARED_SLOT_BYTES_MAX
+def _has_long_list(outcome: bytes) -> bool:
+    if len(outcome) > LONG_OUTCOME_BYTES:
+        try:
+            msgpack.unpackb(memoryview(outcome)[OUTCOME_HEAD.size :], max_array_len=LARGEST_SLOT)
+        except ValueError:
+            return True
+    return False
 
 
 def _value_places(entry: bytes, changes: Iterable[Change]) -> list[tuple[int, int]] | None:
@@ -190,17 +189,14 @@ class Summarizer:
         if after == before:
             return len(outcome)
         size_max, self._credit = min(self._credit + SMALL_SLOT, LARGEST_SLOT), 0
-        if before < self._space.compacted or not _may_be_small(after - before, len(outcome), size_max):
+        if before < self._space.compacted or after - before > size_max or _has_long_list(outcome):
             self._close()
             return len(outcome)
         entry = self._log.entry_at(slot)
         size = len(entry) + len(outcome)
-        if size > SHARED_SLOT_BYTES_MAX and after - before > 1:  # known without decoding
-            self._close()
-            return size
         slot_commits = commits(slot, entry, outcome)
         changes = [change for commit in slot_commits for change in commit.changes]
-        if not _is_small(size, changes, size_max):
+        if len(changes) > size_max:
             self._close()
             return size
         self._credit = size_max - max(after - before, len(changes))

@@ -145,7 +145,18 @@ def test_crowd_does_not_read_large_entries_in_a_row(slots_read):
         journal.offer(Offer((Put(b"%d" % (slot % 10), bytes(30_000)),)))
     journal.restart()
     journal.catch_up([journal.watch([b"1"]) for _ in range(4)])
-    assert set(slots_read) == {1, 2, 12, 22, 32}
+    assert set(slots_read) == {1, 2, 3, 4, 12, 22, 32}
+
+
+@pytest.mark.parametrize("last", [Put(b"count", b""), Adjust(b"count", {"count": 1})])
+def test_long_slots_among_short_ones_end_no_step_and_a_crowd_reads_each_once(slots_read, last):
+    journal, own = Journal(summarizes=True), [Put(b"own/%d" % key, bytes(20_000)) for key in range(3)]
+    journal.offer(Offer((Put(b"count", b"\x80"),)))
+    for slot in range(2, RUN + 1):
+        journal.offer(Offer((Put(b"else", b""),) if slot % 20 else (*own, last)))
+    journal.restart()
+    assert journal.catch_up([journal.watch([put.key]) for put in own]) == ([[20, 40]] * 3, 3)
+    assert slots_read == [20, 40]
 
 
 @pytest.mark.parametrize("readers", [1, 20])

@@ -107,9 +107,8 @@ def test_position_is_not_among_the_ranges_that_are_reclaimed():
         (4, [Offer(tuple(MANY))], [4]),
         (4, [Offer((MANY[0],))] * 50, [4]),
         (4, [Offer((*MANY, DeleteRange(b"x", b"y")))], [4]),
-        (4, [Offer((Put(b"a", bytes(40_000)), Put(b"b", b"")))], [4]),
-        (4, [Offer((Put(b"a", b""),)), Offer((Put(b"b", bytes(40_000)),), expect=((b"b", 1),))], [4]),
-        (RUN - 1, [Offer((Put(b"a", bytes(40_000)),))], [RUN]),
+        (RUN - 1, [Offer((Put(b"a", bytes(40_000)), Put(b"b", b"")))], [RUN]),
+        (RUN - 1, [Offer((Put(b"a", b""),)), Offer((Put(b"b", bytes(40_000)),), expect=((b"b", 1),))], [RUN]),
         (RUN - 1, [Offer(tuple(MANY))], [RUN]),
     ],
 )
@@ -122,14 +121,22 @@ def test_slot_ends_a_run_if_it_is_too_large_for_those_before(small_slots, offers
     assert stored(journal.world.storage) == summarized
 
 
-def test_slots_of_many_offers_or_a_long_outcome_are_not_decoded(monkeypatch):
+def test_slots_of_many_offers_or_many_deleted_keys_are_not_decoded(monkeypatch):
     journal = quiet(0)
-    monkeypatch.setattr(summarizer, "commits", None)
-    journal.offer(*[Offer((Put(b"%01000d" % key, b""),)) for key in range(40)])
+    monkeypatch.setattr(summarizer, "commits", decode := Mock())
+    journal.offer(*[Offer((Put(b"%0100d" % key, b""),)) for key in range(300)])
     journal.offer(Offer((DeleteRange(b"0", b"1"),)))
-    journal.offer(*[Offer((put,)) for put in MANY])
     journal.flush()
-    assert not journal.summarizer.is_due(3)
+    assert not decode.called
+
+
+def test_deletion_of_a_few_long_keys_does_not_end_a_run():
+    journal = quiet(0)
+    for key in range(RUN - 1):
+        journal.offer(Offer((Put(b"%01000d" % key, b""),)))
+    journal.offer(Offer((DeleteRange(b"0", b"1"),)))
+    journal.flush()
+    assert stored(journal.world.storage) == [RUN]
 
 
 def test_run_of_long_keys_ends_early(monkeypatch):
