@@ -219,7 +219,7 @@ class Maintenance:
 
     @property
     def _has_room_for_summaries(self) -> bool:
-        """False a little before the disk is low, since that would cost history."""
+        """False shortly before the disk is low, because a low disk forces a compaction."""
         return self._disk_space.spare_bytes > self._config.limits.disk_reserve_bytes // 4
 
     def _summarize(self, now: float) -> None:

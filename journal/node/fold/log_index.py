@@ -10,7 +10,8 @@ A lone reader that wants little *skims* instead, if it is the first to come that
 slots in whose bytes its keys' prefix occurs.
 
 Small slots are dear even to skim, so the node stores ``summaries`` of them. Where there is one, a reader gets
-its commits from it, reads only the entries that have its values, and builds no index.
+its commits from it, reads only the entries that have its values, and builds no index. Any reader caches the
+long ones among those entries.
 
 A reader advances in short *steps*. A step decodes about one stretch at most, but passes any number of cached
 ones. A reader that has passed many stops short of decoding more: otherwise each reader of a crowd would end

@@ -3,8 +3,9 @@
 In a quiet journal each offer has a slot to itself, and merely passing a slot in the log costs more than
 decoding several changes. So the node stores one *summary* for each few hundred consecutive small slots: their
 commits, by key, with each value replaced by its place in the log. It also has the versions that their puts
-superseded, from which watches derive their events. Large slots get none: they are cheap to read for their
-size, and summarizing them would slow a busy journal.
+superseded, from which watches derive their events. A *small* slot has few changes, however *long* its
+entry is. Large slots get no summary: they are cheap to read for their size, and summarizing them would slow a
+busy journal.
 
 The ``summarizer`` writes them in the background. A summary is optional: where one is missing or damaged,
 readers pass over the log (``log_index``). It is deleted after its last slot.
@@ -93,7 +94,7 @@ class Summaries:
                 summary = self._load(verify_checksum(key, raw))
             except RecordDamaged:
                 break
-            # Slots that are folded again, after a rebuild, may get a second summary that ends elsewhere.
+            # If the summarizer lost its position, a cached summary may start there but end earlier.
             return summary if summary is not None and summary.last >= revision else None
         return None
 

@@ -39,27 +39,28 @@ from journal.util.lazy import dataclass
 
 SMALL_SLOT, LARGEST_SLOT = 8, 256
 """Limits on the mean size of a run's slots, and on that of each: its revisions or its changes, if more."""
-LONG_OUTCOME_BYTES: Final = 16 * 1024
-"""A longer outcome may list a million deleted keys, so its lists are measured before the slot is decoded."""
+LONG_BYTES, OUTCOME_BYTES_MAX = 16 * 1024, 1024 * 1024
+"""The size of an entry or outcome that is dear to decode in vain, and the limit on an outcome."""
 RUN_SLOTS_MIN: Final = 32
-"""A shorter run costs less to read than its summary."""
+"""A shorter run costs less to read than its summary, unless it spans ``RUN_SPAN_MAX``."""
 RUN_SLOTS_MAX, RUN_TEXT_BYTES_MAX = 512, 256 * 1024
 """A run ends at this many slots, or bytes of keys, clients and labels."""
 RUN_SPAN_MAX: Final = 2_048
-"""It also ends after so many slots in all, with those that made no revision, since a start reads it again."""
+"""A run also ends after this many slots, counting those without a revision: a start reads it again."""
 SOUGHT_BYTES: Final = 16
 """A value is sought in its entry by this many bytes, since a search prepares for all of its text."""
 STEP_SLOTS, STEP_PUTS, STEP_BYTES = 64, 128, 256 * 1024
 """Limits on what a step reads: slots, or the versions that puts superseded, and their bytes."""
 
 
-def _has_long_list(outcome: bytes) -> bool:
-    if len(outcome) > LONG_OUTCOME_BYTES:
+def _is_too_large(outcome: bytes) -> bool:
+    """Return whether an outcome rules out a summary, without decoding the million keys that it may list."""
+    if LONG_BYTES < len(outcome) <= OUTCOME_BYTES_MAX:
         try:
             msgpack.unpackb(memoryview(outcome)[OUTCOME_HEAD.size :], max_array_len=LARGEST_SLOT)
         except ValueError:
             return True
-    return False
+    return len(outcome) > OUTCOME_BYTES_MAX
 
 
 def _value_places(entry: bytes, changes: Iterable[Change]) -> list[tuple[int, int]] | None:
@@ -128,7 +129,10 @@ class _Run:
 
 
 class Summarizer:
-    """Divides the stored log into runs of small slots, and summarizes each. Make a new one for a snapshot."""
+    """Divides the stored log into runs of small slots, and summarizes each.
+
+    Create a new one after installing a snapshot.
+    """
 
     def __init__(self, space: Space, log: FoldedLog) -> None:
         self._space = space
@@ -174,8 +178,10 @@ class Summarizer:
                 bytes_left -= self._add(Slot(slot))
             except RecordDamaged:  # its repair may never come
                 self._close()
+                break
             except (*UNREADABLE, struct.error):  # such as a time before 1970, which the fold accepts
                 self._run = None  # it may have a part of the slot
+                break
             if (run := self._run) is not None and slot - run.first_slot >= RUN_SPAN_MAX:
                 run.is_closed = True
             if bytes_left <= 0 or (run is not None and run.is_closed):
@@ -189,11 +195,13 @@ class Summarizer:
         if after == before:
             return len(outcome)
         size_max, self._credit = min(self._credit + SMALL_SLOT, LARGEST_SLOT), 0
-        if before < self._space.compacted or after - before > size_max or _has_long_list(outcome):
+        if before < self._space.compacted or after - before > size_max or _is_too_large(outcome):
             self._close()
             return len(outcome)
         entry = self._log.entry_at(slot)
         size = len(entry) + len(outcome)
+        if self._run is None and after - before > 1 and len(entry) > LONG_BYTES:
+            return size  # most likely a part of a bulk load
         slot_commits = commits(slot, entry, outcome)
         changes = [change for commit in slot_commits for change in commit.changes]
         if len(changes) > size_max:
@@ -217,7 +225,8 @@ class Summarizer:
     def _look_up(self, run: _Run) -> None:
         """Add the versions that the run's next puts superseded. Readers take any other key as new, so a run
         is dropped unless all can be read."""
-        if run.puts[0][1] <= self._space.slots.oldest_tail:  # a new run will begin after the compaction
+        if run.puts[0][1] <= self._space.slots.oldest_tail:
+            # That version may be deleted already, so a new run begins after the compaction.
             self._read, self._run = run.first_slot - 1, None
             return
         count, bytes_max = (1, sys.maxsize) if run.looks_up_singly else (STEP_PUTS, STEP_BYTES)

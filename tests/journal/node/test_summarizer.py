@@ -12,7 +12,7 @@ from journal.entries import unpack_offers
 from journal.node.disk import maintenance
 from journal.node.disk.capacity import DiskSpace
 from journal.node.fold import summarizer
-from journal.offers import Delete, DeleteRange, Offer, Put
+from journal.offers import Adjust, Delete, DeleteRange, Offer, Put
 from journal.repair import rebuild
 from journal.space import older
 from journal.storage.records import ACCEPTED, ENDED, OUTCOME, SUMMARIZED, SUMMARY, family_end, number_key
@@ -41,9 +41,8 @@ def unsummarized(slots: int = 200) -> Journal:
     return journal
 
 
-def finish(journal: Journal) -> int:
-    """Summarize the rest of the log; return the number of steps."""
-    return len([*iter(journal.summarize_step, False)])
+def finish(journal: Journal) -> None:
+    assert not all(journal.summarize_step() for _ in range(1_000)), "it never ends"
 
 
 @pytest.mark.parametrize("steps_per_start", [4, 5, 6, 1_000])
@@ -128,6 +127,20 @@ def test_slots_of_many_offers_or_many_deleted_keys_are_not_decoded(monkeypatch):
     journal.offer(Offer((DeleteRange(b"0", b"1"),)))
     journal.flush()
     assert not decode.called
+
+
+@pytest.mark.parametrize(
+    "offers", [[Offer((Put(b"key", bytes(20_000)),))] * 2, [Offer((Adjust(b"long", {"count": 1}),))]]
+)
+def test_long_entry_of_several_offers_begins_no_run_and_a_huge_outcome_is_not_decoded(monkeypatch, offers):
+    journal = quiet(0)
+    journal.offer(Offer((Put(b"long", msgpack.packb({"text": bytes(40_000)})), *MANY)))
+    journal.flush()
+    monkeypatch.setattr(summarizer, "OUTCOME_BYTES_MAX", 30_000)
+    monkeypatch.setattr(summarizer, "commits", decode := Mock())
+    journal.offer(*offers)
+    journal.flush()
+    assert journal.space.revision == 1 + len(offers) and not decode.called
 
 
 def test_deletion_of_a_few_long_keys_does_not_end_a_run():
@@ -235,6 +248,23 @@ def test_run_that_is_compacted_before_it_is_stored_gets_no_summary(monkeypatch, 
     assert stored(journal.world.storage) == [195] and journal.hub.summaries.reaching(156).first == 156
 
 
+@pytest.mark.parametrize("steps_before", range(1, 6))
+def test_run_begins_again_after_a_compaction_within_a_slot_whose_puts_wait(monkeypatch, steps_before):
+    monkeypatch.setattr(summarizer, "STEP_PUTS", 4)
+    journal = Journal()
+    for _ in range(2 * RUN):
+        journal.offer(*[Offer((Put(b"key", b""),))] * 2)
+    journal.flush()
+    for _ in range(steps_before):
+        journal.summarize_step()
+    journal.world.compact(21)
+    journal.world.compact_all(50)
+    finish(journal)
+    summary = journal.hub.summaries.reaching(1)
+    assert [end for (_key, end), _head in summary.heads_in(b"k", b"l")] == list(range(23, 103))
+    assert summary.first == 23
+
+
 async def test_rebuild_of_the_key_space_drops_what_was_summarized_from_it():
     journal = unsummarized()
     storage = journal.world.storage
@@ -262,7 +292,9 @@ def test_slots_without_a_revision_are_not_read_and_do_not_hold_the_position_back
 def test_entry_that_cannot_be_decoded_only_loses_its_run(monkeypatch):
     journal, commits = unsummarized(), summarizer.commits
     monkeypatch.setattr(
-        summarizer, "commits", lambda slot, *rest: commits(slot, *rest) if slot != 50 else None
+        summarizer,
+        "commits",
+        lambda slot, *rest: commits(slot, *rest) if slot != 50 else commits(slot, b"\x01\xc1", rest[1]),
     )
     finish(journal)
     assert stored(journal.world.storage) == [40, 90, 130, 170]
