@@ -24,7 +24,7 @@ cdef class FoldedSlot:
     cpdef bint mentions(self, tuple texts) except -1
 
 
-@cython.locals(key=bytes)
+@cython.locals(key=bytes, raw=bytes)
 cpdef bytes stored_entry(object log, object slot)
 
 @cython.locals(entries=dict, bytes_left=cython.longlong, key=bytes, raw=bytes)
@@ -49,8 +49,8 @@ cpdef tuple read_on(object slots, tuple texts, object until, long long bytes_max
 @cython.locals(
     keys=tuple, rows=bytes, authors=tuple, folded=FoldedSlot, entry=bytes, key=bytes, changes=list,
     bits=cython.int, index=Py_ssize_t, place=Py_ssize_t, row=Py_ssize_t, row_bytes=Py_ssize_t,
-    start=Py_ssize_t, size=Py_ssize_t, slot=cython.ulonglong, entry_slot=cython.ulonglong,
-    revision=cython.ulonglong,
+    start=cython.longlong, size=Py_ssize_t, slot=cython.ulonglong, entry_slot=cython.ulonglong,
+    revision=cython.ulonglong, values=bytes, inline_from=cython.longlong,
 )
 cpdef tuple read_rows(
     object summary, list places, dict entries, object log, unsigned long long after, unsigned long long until,

@@ -44,6 +44,8 @@ ROW: Final = Struct(">QQIIQQQH")
 and the index of the client and label."""
 UNPLACED, DELETED = 0, 1
 """In place of a start, where an entry has its header: the slot must be decoded, or there is no value."""
+INLINE: Final = 1 << 31
+"""Added to a start in the summary's own ``values``."""
 SMALL_ENTRY_BYTES, SMALL_ENTRIES_MAX = 2048, 1024
 """Limits on the mean size of the entries that are read in a row, and on their number."""
 ROW_BITS: Final = 16
@@ -105,7 +107,14 @@ def stored_entry(log: LogStore, slot: Any) -> bytes:
     """Return the entry of a stored slot. Raises ``RecordDamaged``."""
     key = ACCEPTED + slot.to_bytes(8, "big")
     try:
-        return _present_payload(key, log.record(key))[BALLOT_BYTES:]
+        raw = log.record(key)
+        if (
+            raw
+            and len(raw) > SMALL_ENTRY_BYTES
+            and crc32(memoryview(raw)[4:], crc32(key)) == number_at(raw, 0, 4)
+        ):
+            return raw[4 + BALLOT_BYTES :]  # with one copy instead of two
+        return _present_payload(key, raw)[BALLOT_BYTES:]
     except RecordDamaged as error:
         log.on_damage(error)
         raise
@@ -200,8 +209,8 @@ def read_rows(
     """Append to ``picked`` the commits with the changes at the sorted ``places`` of a ``Summary``, after
     revision ``after`` and up to ``until``. Stops after ``bytes_max``. Returns the last revision covered, and
     the bytes left. Values are cut from ``entries``, or else from those of ``log`` (``log_index``)."""
-    keys, rows, authors = summary.keys, summary.rows, summary.authors
-    new, bits, row_bytes = tuple.__new__, ROW_BITS, ROW.size
+    keys, rows, authors, values = summary.keys, summary.rows, summary.authors, summary.values
+    new, bits, row_bytes, inline_from = tuple.__new__, ROW_BITS, ROW.size, INLINE
     index = entry_slot = 0
     entry = b""
     while index < len(places):
@@ -226,7 +235,9 @@ def read_rows(
                 if number_at(rows, row + 8, 8) != revision:
                     break
                 start, size, value = number_at(rows, row + 16, 4), number_at(rows, row + 20, 4), None
-                if start != DELETED:
+                if start >= inline_from:
+                    value = values[start - inline_from : start - inline_from + size]
+                elif start != DELETED:
                     if slot != entry_slot:
                         entry, entry_slot = entries.get(slot) or log.entry_at(slot), slot
                         bytes_max -= len(entry) // SKIPPED_DIVISOR

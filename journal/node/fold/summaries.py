@@ -2,7 +2,7 @@
 
 In a quiet journal each offer has a slot to itself, and merely passing a slot in the log costs more than
 decoding several changes. So the node stores one *summary* for each few hundred consecutive small slots: their
-commits, by key, with each value replaced by its place in the log. It also has the versions that their puts
+commits, by key, with most values replaced by their place in the log. It also has the versions that their puts
 superseded, from which watches derive their events. A *small* slot has few changes, however *long* its
 entry is. Large slots get no summary: they are cheap to read for their size, and summarizing them would slow a
 busy journal.
@@ -22,6 +22,7 @@ import msgpack
 
 from journal.errors import RecordDamaged
 from journal.node.fold.watches import Ranges
+from journal.offers import UINT64_MAX
 from journal.space import Space
 from journal.storage.records import NUMBER, SUMMARY, family_end, number_key, verify_checksum
 from journal.types import Revision, Slot
@@ -53,8 +54,12 @@ class Summary:
     """The number of rows whose slot must be decoded."""
     overwritten: bytes | list[list[Any]]
     """The versions that puts superseded, by key. Three columns, packed until needed: key, end and head."""
+    values: bytes
+    """Short values that the fold computed, or that are a small part of a long entry."""
     size: int
     """The memory that it may take."""
+    gap_from: int = UINT64_MAX
+    """A revision from which no earlier summary was found, so that a crowd searches storage only once."""
 
     def heads_in(self, start: bytes, end: bytes) -> Iterable[tuple[tuple[bytes, int], bytes]]:
         """Return the items of ``older.Heads`` for the live versions that puts superseded in a key range."""
@@ -89,13 +94,19 @@ class Summaries:
             return None
         if (summary := self._cache.covering(revision)) is not None:
             return summary
+        summary = self._cache.starting_at(self._cache.first_after(revision) or 0)
+        if summary is not None and summary.gap_from <= revision:
+            return summary
         for key, raw in self._space.reader.iterate(number_key(SUMMARY, revision), family_end(SUMMARY)):
             try:
                 summary = self._load(verify_checksum(key, raw))
             except RecordDamaged:
                 break
             # If the summarizer lost its position, a cached summary may start there but end earlier.
-            return summary if summary is not None and summary.last >= revision else None
+            if summary is None or summary.last < revision:
+                break
+            summary.gap_from = min(summary.gap_from, revision)
+            return summary
         return None
 
     def _load(self, payload: bytes) -> Summary | None:
@@ -103,12 +114,12 @@ class Summaries:
         if (summary := self._cache.starting_at(first)) is not None:
             return summary
         fields = msgpack.unpackb(payload[NUMBER.size :], use_list=False)
-        last, first_slot, last_slot, chain, keys, places, rows, authors, unplaced, columns = fields
+        last, first_slot, last_slot, chain, keys, places, rows, authors, unplaced, columns, *values = fields
         # After a rollback, an earlier release leaves summaries in place, whatever it does to the log.
         if self._space.slots.chain_at(last_slot) != chain:
             return None
         size = len(payload) + KEY_BYTES * len(keys) + AUTHOR_BYTES * len(authors) + 2 * len(columns)
-        tables = keys, array("Q", places), rows, authors, unplaced, columns
+        tables = keys, array("Q", places), rows, authors, unplaced, columns, b"".join(values)
         summary = Summary(first, last, first_slot, last_slot, *tables, size)
         self._cache.add(summary, size)
         return summary

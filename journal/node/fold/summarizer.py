@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import struct
 import sys
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import field
 from itertools import repeat
@@ -21,7 +20,7 @@ from journal.entries import UNREADABLE
 from journal.errors import RecordDamaged
 from journal.node.fold.log_index import FoldedLog
 from journal.space import Space
-from journal.space.passes import DELETED, ROW, ROW_BITS, UNPLACED
+from journal.space.passes import DELETED, INLINE, ROW, ROW_BITS, UNPLACED
 from journal.space.record import HEAD_BYTES, VERSION, parse
 from journal.storage import Write
 from journal.storage.log import GONE
@@ -42,13 +41,15 @@ SMALL_SLOT, LARGEST_SLOT = 8, 256
 LONG_BYTES, OUTCOME_BYTES_MAX = 16 * 1024, 1024 * 1024
 """The size of an entry or outcome that is dear to decode in vain, and the limit on an outcome."""
 RUN_SLOTS_MIN: Final = 32
-"""A shorter run costs less to read than its summary, unless it spans ``RUN_SPAN_MAX``."""
+"""A shorter run costs less to read than its summary, unless it reached one of the next limits."""
 RUN_SLOTS_MAX, RUN_TEXT_BYTES_MAX = 512, 256 * 1024
-"""A run ends at this many slots, or bytes of keys, clients and labels."""
+"""A run ends at this many slots, or bytes of keys, clients, labels and values."""
 RUN_SPAN_MAX: Final = 2_048
 """A run also ends after this many slots, counting those without a revision: a start reads it again."""
 SOUGHT_BYTES: Final = 16
 """A value is sought in its entry by this many bytes, since a search prepares for all of its text."""
+INLINE_BYTES_MAX, INLINE_DIVISOR = 2_048, 4
+"""A summary holds values up to this size that the entry lacks, or that fill at most 1/N of a long one."""
 STEP_SLOTS, STEP_PUTS, STEP_BYTES = 64, 128, 256 * 1024
 """Limits on what a step reads: slots, or the versions that puts superseded, and their bytes."""
 
@@ -63,9 +64,11 @@ def _is_too_large(outcome: bytes) -> bool:
     return len(outcome) > OUTCOME_BYTES_MAX
 
 
-def _value_places(entry: bytes, changes: Iterable[Change]) -> list[tuple[int, int]] | None:
-    """Return the start and size of each value in ``entry``; None unless it spells them all out, in order."""
-    places, start = [], 0
+def _value_places(entry: bytes, changes: list[Change], values: bytearray) -> list[tuple[int, int]] | None:
+    """Return the start and size of each value, in ``entry`` or else appended to ``values``; None if the slot
+    must be decoded."""
+    places, position = [], 0
+    minor_max = len(entry) // (INLINE_DIVISOR * len(changes) or 1) if len(entry) > LONG_BYTES else -1
     for change in changes:
         key, value, _lease = change
         if type(change) is not Change:  # a row cannot say that the offer both put and deleted the key
@@ -73,11 +76,15 @@ def _value_places(entry: bytes, changes: Iterable[Change]) -> list[tuple[int, in
         if value is None:
             places.append((DELETED, 0))
             continue
-        start = entry.find(value[:SOUGHT_BYTES], entry.find(key, start) + len(key))
-        if start <= DELETED or not entry.startswith(value, start):
+        start = entry.find(value[:SOUGHT_BYTES], entry.find(key, position) + len(key))
+        if is_found := start > DELETED and entry.startswith(value, start):
+            position = start + len(value)
+        if len(value) <= INLINE_BYTES_MAX and (not is_found or len(value) <= minor_max):
+            start = INLINE + len(values)
+            values += value
+        elif not is_found:
             return None
         places.append((start, len(value)))
-        start += len(value)
     return places
 
 
@@ -95,6 +102,7 @@ class _Run:
     authors: dict[tuple[bytes, str], int] = field(default_factory=dict)
     unplaced: int = 0
     overwritten: list[tuple[bytes, int, bytes]] = field(default_factory=list)
+    values: bytearray = field(default_factory=bytearray)
     slots: int = 0
     text_bytes: int = 0
     puts: list[tuple[bytes, int]] = field(default_factory=list)
@@ -125,7 +133,9 @@ class _Run:
         bounds = self.last, self.first_slot, self.last_slot, self.chain
         tables = sorted(self.keys), places, b"".join(self.rows), [*self.authors], self.unplaced, columns
         key = number_key(SUMMARY, self.last)
-        return key, with_checksum(key, NUMBER.pack(self.first) + msgpack.packb([*bounds, *tables]))
+        return key, with_checksum(
+            key, NUMBER.pack(self.first) + msgpack.packb([*bounds, *tables, self.values])
+        )
 
 
 class Summarizer:
@@ -209,11 +219,10 @@ class Summarizer:
             return size
         self._credit = size_max - max(after - before, len(changes))
         run = self._run = self._run or _Run(before + 1, slot)
-        run.add_rows(slot_commits, _value_places(entry, changes), len(changes))
+        run.add_rows(slot_commits, _value_places(entry, changes, run.values), len(changes))
         run.slots += 1
         run.last, run.last_slot, run.chain = after, slot, chain
-        if run.slots >= RUN_SLOTS_MAX or run.text_bytes >= RUN_TEXT_BYTES_MAX:
-            self._close()
+        run.is_closed = run.slots >= RUN_SLOTS_MAX or run.text_bytes + len(run.values) >= RUN_TEXT_BYTES_MAX
         return size
 
     def _close(self) -> None:

@@ -19,6 +19,7 @@ except ImportError:
     from journal.space import interpreted as cython
 
 if not cython.compiled:
+    from journal.rpc.etcd.wire import joined_put as _joined_put
     from journal.rpc.etcd.wire import origin_of
     from journal.rpc.fields import field
 
@@ -53,11 +54,7 @@ def put_event(
     key: bytes, create: int, mod: int, version: int, lease: int, value: bytes, prev_kv: bytes
 ) -> bytes:
     """Return an encoded ``WatchResponse`` with one event. ``prev_kv`` is empty if the event has none."""
-    start, end = _before_value(key, create, mod, version, len(value)), field(0x30, lease)
-    size = len(start) + len(value) + len(end)
-    head, tail = field(0x12, size), field(0x1A, len(prev_kv))
-    size += len(head) + len(tail) + len(prev_kv)
-    return b"".join((field(0x5A, size), head, start, value, end, tail, prev_kv))
+    return _joined_put(key, _PREFIX_BYTES, create, mod, version, lease, value, prev_kv)
 
 
 def delete_event(key: bytes, revision: int, prev_kv: bytes) -> bytes:
@@ -81,6 +78,22 @@ def measure(commits: Sequence[Commit], start: bytes, end: bytes) -> tuple[int, i
                     puts += 1
                     size += len(value)
     return count, puts, size
+
+
+def copy_heads(
+    commits: list[Commit],
+    span: tuple[bytes, bytes],
+    source: dict[tuple[bytes, int], bytes],
+    target: dict[tuple[bytes, int], bytes],
+) -> None:
+    """Copy the versions that the changes of ``commits`` to the keys of ``span`` superseded."""
+    start, end = span
+    for commit in commits:
+        changes = commit[6]
+        for change in changes:
+            key = change[0]
+            if start <= key < end and (head := source.get(put := (key, commit[0]))) is not None:
+                target[put] = head
 
 
 def events_from(

@@ -5,8 +5,8 @@ ways to find them:
 
 * *In bulk.* Storage has the superseded versions in the order of the revisions that superseded them. A watch
   that receives a good part of the log reads them in one pass beside it, and looks up no key. Among small
-  slots it takes them from the ``summaries``. Its events then cost so little that none is cached. This gives
-  no previous values.
+  slots it takes them from the ``summaries``. A crowd shares the pass (``shared_heads``). Such events
+  cost so little that none is cached. This gives no previous values.
 * *By key.* Looking up an old version takes several reads. So each event is built and encoded once for all
   watches, and a watch that catches up derives a key's event from the one before.
 
@@ -26,6 +26,7 @@ from journal.node.fold.summaries import Summaries
 from journal.node.fold.tails import TailChunk
 from journal.rpc.etcd import encoding, keys
 from journal.rpc.etcd.errors import over_limit
+from journal.rpc.etcd.shared_heads import SharedHeads
 from journal.rpc.etcd.view import RESPONSE_BYTES_MAX
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Space
@@ -197,6 +198,7 @@ class Events:
     def __init__(self, space: Space, summaries: Summaries) -> None:
         self._space = space
         self._summaries = summaries
+        self._shared_heads = SharedHeads(space)
         # Two generations, so that a hit needs no bookkeeping. The key is revision, key and ``prev_kv``.
         self._young: dict[tuple[int, bytes, bool], bytes] = {}
         self._old: dict[tuple[int, bytes, bool], bytes] = {}
@@ -293,9 +295,10 @@ class Events:
             samples = commits[0], commits[len(commits) // 2], commits[-1]
             if all(self._is_cached(commit, wanted.prev_kv) for commit in samples):
                 return None  # another watch has built these events by key, and may have tried this read
-        bytes_max = min(BULK_EVENT_BYTES * count + 2 * size, BULK_BYTES_MAX)
+        bytes_max = BULK_EVENT_BYTES * count + 2 * size
         for gap in gaps:
-            if (more := self._from_history(wanted, gap, bytes_max // len(gaps))) is None:
+            limits = [min(factor * bytes_max, BULK_BYTES_MAX) // len(gaps) for factor in (1, readers)]
+            if (more := self._from_history(wanted, gap, *limits, is_alone=readers == 1)) is None:
                 return None
             heads.update(more)
         return heads
@@ -315,13 +318,20 @@ class Events:
             index = bisect_left(commits, revision, index, key=_REVISION)
         return heads, [*gaps, commits[index:]] if index < len(commits) else gaps
 
-    def _from_history(self, wanted: WatchSpec, commits: list[Commit], bytes_max: int) -> Heads | None:
+    def _from_history(
+        self, wanted: WatchSpec, commits: list[Commit], bytes_max: int, shared_max: int, *, is_alone: bool
+    ) -> Heads | None:
+        """Read ``bytes_max`` at most, or ``shared_max`` if other watches may use what is read."""
         versions, puts = self._space.versions, encoding.measure(commits, *wanted.span)[1]
         try:
             if not puts:
                 return {}
             if not wanted.prev_kv and _is_scattered(commits, puts):
                 return versions.superseded_by(_puts_of(commits, wanted.span), bytes_max)
+            if not is_alone:
+                heads = self._shared_heads.superseded_in(commits, wanted.span, shared_max)
+                if heads is not None:
+                    return heads
             return versions.superseded_between(commits[0].revision, commits[-1].revision, bytes_max)
         except RecordDamaged:  # perhaps of a key that the watch does not need
             return None

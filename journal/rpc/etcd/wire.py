@@ -7,6 +7,7 @@ from io import BytesIO
 from itertools import pairwise
 
 from journal.rpc.etcd.view import Row, add_all
+from journal.rpc.fields import field
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space.record import CREATED, HEAD, VERSION
 
@@ -15,6 +16,16 @@ def origin_of(head: bytes) -> tuple[int, int]:
     """Return the create revision and the version of a stored record. ``encoding.pxd`` has a copy in C."""
     numbers = HEAD.unpack_from(head)
     return numbers[CREATED], numbers[VERSION]
+
+
+def joined_put(
+    key: bytes, skipped: int, create: int, mod: int, version: int, lease: int, value: bytes, prev_kv: bytes
+) -> bytes:
+    """As ``encoding.put_event``, without the key's first ``skipped`` bytes. ``encoding.pxd`` has it in C."""
+    numbers = field(0x10, create) + field(0x18, mod) + field(0x20, version) + field(0x2A, len(value))
+    kv = b"".join((field(0x0A, len(key) - skipped), key[skipped:], numbers, value, field(0x30, lease)))
+    head, tail = field(0x12, len(kv)), field(0x1A, len(prev_kv))
+    return b"".join((field(0x5A, len(head) + len(kv) + len(tail) + len(prev_kv)), head, kv, tail, prev_kv))
 
 
 class LongRange:

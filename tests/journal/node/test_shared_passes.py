@@ -17,7 +17,7 @@ from journal.node.fold.summarizer import Summarizer
 from journal.node.fold.tails import TailHub
 from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Offer, Put
 from journal.paxos.messages import AcceptedValue
-from journal.rpc.etcd import encoding, events, keys
+from journal.rpc.etcd import encoding, events, keys, shared_heads
 from journal.rpc.etcd.events import Cursor, Events, WatchSpec
 from journal.rpc.etcd.view import fill
 from journal.rpc.pb import etcd_pb2 as pb
@@ -204,6 +204,9 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (log_index, "LONG_SLOT_BYTES", [0, 300]),
         (summarizer, "LONG_BYTES", [0, 10**6]),
         (log_index, "LONG_SLOTS_BYTES_MAX", [0, 10**6]),
+        (summarizer, "INLINE_BYTES_MAX", [0, 2_048]),
+        (shared_heads, "CACHE_BYTES_MAX", [0, 10**6]),
+        (shared_heads, "encoding", ENCODINGS),
         (log_index, "ENTRIES_BYTES_MAX", [1, 10**6]),
         (tails, "FEW_CHANGES_DIVISOR", [0, 32]),
         (tails, "FEW_KEYS_MIN", [1, 8]),
@@ -542,3 +545,26 @@ def test_watch_with_prev_kv_keeps_track_of_previous_values_across_a_chunk_of_new
     for after in (1, 2, 42):
         assert any(list(journal.events.responses(spec, cursor, journal.hub.read(after, 1))))
     assert get.call_count == 1
+
+
+@pytest.mark.parametrize(("bytes_max", "reads"), [(10**6, 1), (100, 11)])
+def test_watches_that_divide_large_slots_read_the_superseded_versions_once(monkeypatch, bytes_max, reads):
+    """If that is over the limit, none tries it again, and each tries only its own smaller limit."""
+    monkeypatch.setattr(tails, "NEAR_BYTES_MAX", -1)
+    monkeypatch.setattr(events, "BULK_BYTES_MAX", bytes_max)
+    journal = Journal()
+    for _ in range(3):
+        journal.offer(Offer(tuple(Put(b"etcd/%03d" % key, b"") for key in range(1_000))))
+    journal.restart()
+    versions, checkers = journal.space.versions, []
+    monkeypatch.setattr(versions, "superseded_between", between := Mock(wraps=versions.superseded_between))
+    for digit in range(10):
+        checkers.append(checker := EtcdWatch(journal, random.Random(0), 0))
+        journal.hub.unwatch(checker.watch)
+        checker.spec = WatchSpec(keys.span(b"%d" % digit, b"%d~" % digit), 1, True, True, False, False)
+        checker.watch = journal.hub.watch(checker.spec.interest, lambda: None, 0, [checker.spec.span])
+    for checker in checkers:
+        chunk = journal.hub.take(checker.watch, 10**6)._replace(readers=10)
+        (response,) = filter(None, journal.events.responses(checker.spec, checker.cursor, chunk))
+        checker.check(pb.WatchResponse.FromString(b"".join(response.events)).events, 3)
+    assert between.call_count == reads

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import msgpack
 import pytest
 
 from journal.commits import interest
@@ -15,7 +16,15 @@ from journal.rpc.etcd.events import WatchSpec
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import older, passes
 from journal.storage.log import LogStore
-from journal.storage.records import ACCEPTED, SUMMARY, family_end, number_key, number_of
+from journal.storage.records import (
+    ACCEPTED,
+    SUMMARY,
+    family_end,
+    number_key,
+    number_of,
+    verify_checksum,
+    with_checksum,
+)
 from tests.journal.node.cluster import running
 from tests.journal.node.test_disk import OFTEN, damage, fill, storage_of
 from tests.journal.node.test_shared_passes import EtcdWatch, Journal, restarted
@@ -128,7 +137,9 @@ def test_crowd_reads_each_entry_once_and_decodes_none(monkeypatch, slots_read):
     assert slots_read == list(range(1, 201))
 
 
-def test_crowd_shares_the_decoding_of_values_that_the_fold_computed(monkeypatch):
+@pytest.mark.parametrize(("inline_max", "decoded"), [(1, RUN), (100, 0)])
+def test_values_that_the_fold_computed_are_decoded_once_or_if_short_never(monkeypatch, inline_max, decoded):
+    monkeypatch.setattr(summarizer, "INLINE_BYTES_MAX", inline_max)
     journal = Journal(summarizes=True)
     journal.offer(Offer((Put(b"key", b"\x80"),)))
     for _ in range(RUN - 1):
@@ -136,7 +147,34 @@ def test_crowd_shares_the_decoding_of_values_that_the_fold_computed(monkeypatch)
     journal.restart()
     monkeypatch.setattr(passes, "commits", decode := Mock(wraps=passes.commits))
     assert journal.catch_up([journal.watch([b"key"]) for _ in range(3)])[0] == [list(range(1, RUN + 1))] * 3
-    assert decode.call_count == RUN
+    assert decode.call_count == decoded
+    assert journal.hub.take(journal.watch([b"key"]), 1 << 18).commits == journal.commits
+
+
+def test_short_value_beside_a_long_one_is_served_without_its_entry(slots_read):
+    journal = Journal(summarizes=True)
+    for slot in range(RUN):
+        journal.offer(Offer((Put(b"long", bytes(20_000)), Put(b"short", b"%d" % slot))))
+    journal.restart()
+    watch = journal.watch([b"short"])
+    watch_commits = journal.hub.take(watch, 1 << 18).commits
+    assert watch_commits == watch.interest.of(journal.commits) and set(slots_read) <= set(range(1, 7))
+
+
+def test_summary_without_a_table_of_values_is_used(slots_read):
+    journal, key = quiet(RUN), number_key(SUMMARY, RUN)
+    payload = verify_checksum(key, journal.world.storage.get(key))
+    shorter = payload[:8] + msgpack.packb(msgpack.unpackb(payload[8:])[:-1])
+    journal.world.storage.write_now([(key, with_checksum(key, shorter))], sync=True)
+    assert journal.catch_up([journal.watch([b"etcd/own/"])])[0] == [OWN[:4]] and slots_read == OWN[:4]
+
+
+def test_crowd_searches_storage_once_for_the_summary_after_a_gap(monkeypatch):
+    journal = quiet()
+    journal.world.storage.write_now([(number_key(SUMMARY, 80), None)], sync=True)
+    monkeypatch.setattr(summaries, "verify_checksum", read := Mock(wraps=verify_checksum))
+    assert [journal.hub.summaries.reaching(revision).first for revision in (41, 60, 41)] == [81] * 3
+    assert journal.hub.summaries.reaching(40).first == 1 and read.call_count == 2
 
 
 def test_crowd_does_not_read_large_entries_in_a_row(slots_read):
@@ -148,12 +186,11 @@ def test_crowd_does_not_read_large_entries_in_a_row(slots_read):
     assert set(slots_read) == {1, 2, 3, 4, 12, 22, 32}
 
 
-@pytest.mark.parametrize("last", [Put(b"count", b""), Adjust(b"count", {"count": 1})])
+@pytest.mark.parametrize("last", [(), (Put(b"gone", b""), Delete(b"gone"))])
 def test_long_slots_among_short_ones_end_no_step_and_a_crowd_reads_each_once(slots_read, last):
     journal, own = Journal(summarizes=True), [Put(b"own/%d" % key, bytes(20_000)) for key in range(3)]
-    journal.offer(Offer((Put(b"count", b"\x80"),)))
-    for slot in range(2, RUN + 1):
-        journal.offer(Offer((Put(b"else", b""),) if slot % 20 else (*own, last)))
+    for slot in range(1, RUN + 1):
+        journal.offer(Offer((Put(b"else", b""),) if slot % 20 else (*own, *last)))
     journal.restart()
     assert journal.catch_up([journal.watch([put.key]) for put in own]) == ([[20, 40]] * 3, 3)
     assert slots_read == [20, 40]
