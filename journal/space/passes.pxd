@@ -27,7 +27,7 @@ cdef class FoldedSlot:
 @cython.locals(key=bytes, raw=bytes)
 cpdef bytes stored_entry(object log, object slot)
 
-@cython.locals(entries=dict, bytes_left=cython.longlong, key=bytes, raw=bytes)
+@cython.locals(entries=dict, long_entries=Py_ssize_t, long_bytes=cython.longlong, key=bytes, raw=bytes)
 cpdef dict small_entries(object log, object first, object last)
 
 @cython.locals(key=bytes, entry=bytes, outcome=bytes)

@@ -46,8 +46,10 @@ UNPLACED, DELETED = 0, 1
 """In place of a start, where an entry has its header: the slot must be decoded, or there is no value."""
 INLINE: Final = 1 << 31
 """Added to a start in the summary's own ``values``."""
-SMALL_ENTRY_BYTES, SMALL_ENTRIES_MAX = 2048, 1024
-"""Limits on the mean size of the entries that are read in a row, and on their number."""
+SMALL_ENTRY_BYTES, SMALL_ENTRIES_MAX = 4096, 1024
+"""Limits on the size of the entries that are read in a row, and on their number."""
+LONG_ENTRY_DIVISOR, LONG_ENTRIES_BYTES_MAX = 8, 8 * 1024 * 1024
+"""That read steps over longer ones while they are about 1/N of all, and up to this size."""
 ROW_BITS: Final = 16
 SKIPPED_DIVISOR: Final = 16
 """An entry from which a value is cut counts as 1/N of its size."""
@@ -121,14 +123,18 @@ def stored_entry(log: LogStore, slot: Any) -> bytes:
 
 
 def small_entries(log: LogStore, first: Any, last: Any) -> dict[int, bytes]:
-    """Return the entries of stored slots from ``first`` to ``last``, up to a damaged one, and for as long as
-    they are small: reading a large one costs no more by itself."""
+    """Return the small entries of stored slots from ``first`` to ``last``, up to a damaged one, while long
+    ones are rare. LevelDB puts several into a long one's block, which each lookup would read again."""
     entries: dict[int, bytes] = {}
-    bytes_left = 48 * SMALL_ENTRY_BYTES
+    long_entries = long_bytes = 0
     for key, raw in log.records(first, min(last, first + SMALL_ENTRIES_MAX)):
-        bytes_left += SMALL_ENTRY_BYTES - len(raw)
-        if bytes_left < 0 or len(key) != 9:
+        if len(key) != 9:
             break
+        if len(raw) > SMALL_ENTRY_BYTES:
+            long_entries, long_bytes = long_entries + 1, long_bytes + len(raw)
+            if (long_entries - 1) * LONG_ENTRY_DIVISOR > len(entries) or long_bytes > LONG_ENTRIES_BYTES_MAX:
+                break
+            continue
         try:
             entries[number_at(key, 1, 8)] = _payload(key, raw)[BALLOT_BYTES:]
         except RecordDamaged:

@@ -40,7 +40,7 @@ SMALL_SLOT, LARGEST_SLOT = 8, 256
 """Limits on the mean size of a run's slots, and on that of each: its revisions or its changes, if more."""
 LONG_BYTES, OUTCOME_BYTES_MAX = 16 * 1024, 1024 * 1024
 """The size of an entry or outcome that is dear to decode in vain, and the limit on an outcome."""
-RUN_SLOTS_MIN: Final = 32
+RUN_SLOTS_MIN: Final = 64
 """A shorter run costs less to read than its summary, unless it reached one of the next limits."""
 RUN_SLOTS_MAX, RUN_TEXT_BYTES_MAX = 512, 256 * 1024
 """A run ends at this many slots, or bytes of keys, clients, labels and values."""

@@ -158,7 +158,16 @@ def test_short_value_beside_a_long_one_is_served_without_its_entry(slots_read):
     journal.restart()
     watch = journal.watch([b"short"])
     watch_commits = journal.hub.take(watch, 1 << 18).commits
-    assert watch_commits == watch.interest.of(journal.commits) and set(slots_read) <= set(range(1, 7))
+    assert watch_commits == watch.interest.of(journal.commits) and slots_read == [1, 2]
+
+
+def test_crowd_reads_short_entries_in_a_row_past_a_rare_long_one(slots_read):
+    journal = Journal(summarizes=True)
+    for slot in range(1, RUN + 1):
+        journal.offer(Offer((Put(b"own", b"") if slot % 15 else Put(b"long", bytes(200_000)),)))
+    journal.restart()
+    journal.catch_up([journal.watch([b"own"]) for _ in range(3)])
+    assert slots_read == list(range(1, RUN + 1))
 
 
 def test_summary_without_a_table_of_values_is_used(slots_read):
@@ -183,7 +192,7 @@ def test_crowd_does_not_read_large_entries_in_a_row(slots_read):
         journal.offer(Offer((Put(b"%d" % (slot % 10), bytes(30_000)),)))
     journal.restart()
     journal.catch_up([journal.watch([b"1"]) for _ in range(4)])
-    assert set(slots_read) == {1, 2, 3, 4, 12, 22, 32}
+    assert set(slots_read) == {1, 2, 12, 22, 32}
 
 
 @pytest.mark.parametrize("last", [(), (Put(b"gone", b""), Delete(b"gone"))])
