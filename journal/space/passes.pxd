@@ -28,7 +28,7 @@ cdef class FoldedSlot:
 cpdef bytes stored_entry(object log, object slot)
 
 @cython.locals(entries=dict, long_entries=Py_ssize_t, long_bytes=cython.longlong, key=bytes, raw=bytes)
-cpdef dict small_entries(object log, object first, object last)
+cpdef tuple small_entries(object log, object first, object last)
 
 @cython.locals(key=bytes, entry=bytes, outcome=bytes)
 cpdef FoldedSlot stored_slot(object log, object reader, object slot)

@@ -49,7 +49,7 @@ INLINE: Final = 1 << 31
 SMALL_ENTRY_BYTES, SMALL_ENTRIES_MAX = 4096, 1024
 """Limits on the size of the entries that are read in a row, and on their number."""
 LONG_ENTRY_DIVISOR, LONG_ENTRIES_BYTES_MAX = 8, 8 * 1024 * 1024
-"""That read steps over longer ones while they are about 1/N of all, and up to this size."""
+"""Limits on the long entries that such a read skips: about 1/N of all entries, and so many bytes in all."""
 ROW_BITS: Final = 16
 SKIPPED_DIVISOR: Final = 16
 """An entry from which a value is cut counts as 1/N of its size."""
@@ -122,9 +122,12 @@ def stored_entry(log: LogStore, slot: Any) -> bytes:
         raise
 
 
-def small_entries(log: LogStore, first: Any, last: Any) -> dict[int, bytes]:
-    """Return the small entries of stored slots from ``first`` to ``last``, up to a damaged one, while long
-    ones are rare. LevelDB puts several into a long one's block, which each lookup would read again."""
+def small_entries(log: LogStore, first: Any, last: Any) -> tuple[dict[int, bytes], int]:
+    """Return the small entries of stored slots from ``first`` to ``last``, and the bytes of the others read.
+
+    Stops at a damaged entry, or if long ones are frequent. It goes past a rare one, because LevelDB puts the
+    small entries before it into its block, which each lookup would read again.
+    """
     entries: dict[int, bytes] = {}
     long_entries = long_bytes = 0
     for key, raw in log.records(first, min(last, first + SMALL_ENTRIES_MAX)):
@@ -139,7 +142,7 @@ def small_entries(log: LogStore, first: Any, last: Any) -> dict[int, bytes]:
             entries[number_at(key, 1, 8)] = _payload(key, raw)[BALLOT_BYTES:]
         except RecordDamaged:
             break
-    return entries
+    return entries, long_bytes
 
 
 def stored_slot(log: LogStore, reader: Reader, slot: Any) -> FoldedSlot:

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import sha256
-from itertools import islice
+from itertools import islice, takewhile
 from struct import Struct
 from typing import Any, Final, Protocol
 
@@ -25,11 +25,13 @@ from journal.space.work import PLAIN, VALUE_BYTES, Steps
 from journal.storage import Reader, Write
 from journal.storage.log import trimmed_slot, trimmed_write
 from journal.storage.records import (
+    CHECKSUM_BYTES,
     ENDED,
     LOG_FAMILIES,
     OUTCOME,
     SUMMARY,
     family_end,
+    number_at,
     number_key,
     number_of,
     verify_checksum,
@@ -108,7 +110,7 @@ class Slots:
         self._slots_ahead = 0
         """The slot less the revision, in the last search among the slots that are not indexed in memory."""
         self._summaries_swept = 0
-        """No summary ends at or below this revision. It starts at 0, since earlier releases delete none."""
+        """No summary begins at or below this revision. It starts at 0, since earlier releases delete none."""
         self._space = space
         self._trim_before: tuple[Revision, Slot] | None = None
 
@@ -236,9 +238,15 @@ class Slots:
         return [*removed, trimmed_write(Slot(last - 1))]
 
     def _sweep_summaries(self, records_max: int) -> list[Write]:
-        start, stop = number_key(SUMMARY, self._summaries_swept + 1), number_key(SUMMARY, self.base + 1)
-        keys = [key for key, _raw in islice(self._space.reader.iterate(start, stop), records_max)]
-        self._summaries_swept = number_of(keys[-1]) if len(keys) == records_max else self.base
+        start = number_key(SUMMARY, self._summaries_swept + 1)
+        stored = islice(self._space.reader.iterate(start, family_end(SUMMARY)), records_max)
+        # A summary's payload begins with its first revision.
+        trimmed = takewhile(
+            lambda record: min(number_of(record[0]), number_at(record[1], CHECKSUM_BYTES, 8)) <= self.base,
+            stored,
+        )
+        keys = [key for key, _raw in trimmed]
+        self._summaries_swept = min(number_of(keys[-1]), self.base) if len(keys) == records_max else self.base
         return [(key, None) for key in keys]
 
     @property

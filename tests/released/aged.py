@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from journal import sync
-from journal.offers import Delete, Offer, Put
+from journal.offers import Adjust, Delete, Offer, Put
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb.etcd_lock_pb2 import LockRequest
 from tests.released.make import BASE_PORT, HERE, Release, save, unpack
@@ -24,7 +24,9 @@ LEASES = {-7: 600, 2**62: 30 * 86_400}
 """The TTL of each lease, by its id in etcd's API."""
 QUEUES, ROUNDS, KEYS = 3, 6, 100
 LONE_CHANGES = [
-    *(Put(b"lone/%02d" % (number % 25), b"%d" % number) for number in range(40)),
+    *(Put(b"lone/%02d" % (number % 25), b"%d" % number) for number in range(70)),
+    Put(b"lone/count", b"\x80"),
+    Adjust(b"lone/count", {"count": 1}),
     Delete(b"lone/10"),
 ]
 """Each gets a slot of its own. The next large offer ends their summary."""

@@ -58,7 +58,7 @@ def test_its_summary_gives_the_commits_and_old_versions_of_its_log(fifth, tmp_pa
         watch = hub.watch(Interest(prefixes=(b"lone/",)), lambda: None, first - 1)
         assert hub.take(watch, 1 << 20, until=last).commits == logged
         overwritten = dict(hub.summaries.reaching(first).heads_in(*prefix_range(b"lone/")))
-        assert len(overwritten) == 15
+        assert len(overwritten) == 46
         assert overwritten.items() <= space.versions.superseded_between(first, last, 1 << 20).items()
 
 

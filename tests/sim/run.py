@@ -119,6 +119,7 @@ def _format(options: Options) -> Iterator[None]:
         constants += [
             (journal.node.fold.summarizer, "RUN_SLOTS_MIN", 2),
             (journal.node.fold.summarizer, "RUN_SLOTS_MAX", 6),
+            (journal.node.fold.summarizer, "LONG_BYTES", (16_384, 0)[options.seed // 12 % 2]),
             (journal.node.fold.summarizer, "STEP_SLOTS", (64, 1)[options.seed // 3 % 2]),
             (journal.node.fold.summarizer, "STEP_PUTS", (2, 128, 128)[options.seed // 3 % 3]),
             # With one step a tick, summaries fall behind, and compactions, kills and snapshots overtake them.

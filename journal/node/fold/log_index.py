@@ -33,6 +33,7 @@ from journal.node.fold.summaries import Summaries, Summary, in_ranges
 from journal.node.fold.watches import Ranges
 from journal.offers import UINT64_MAX, prefix_range
 from journal.space.passes import (
+    BYTES_PER_WORK,
     INDEX_BITS,
     FoldedSlot,
     decode_some,
@@ -176,8 +177,8 @@ class FoldedLog(Protocol):
 
     def entry_at(self, slot: int) -> bytes: ...
 
-    def small_entries(self, first: int, last: int) -> dict[int, bytes]:
-        """Return those entries of summarized slots that are cheaper to read together."""
+    def small_entries(self, first: int, last: int) -> tuple[dict[int, bytes], int]:
+        """Return those entries of summarized slots that are best read together, and the bytes skipped."""
         ...
 
 
@@ -294,9 +295,9 @@ class LogIndex:
     def _entries_of(self, summary: Summary, step: Step) -> dict[int, bytes]:
         """Return the small entries of ``summary``, which are read only once, and charge ``step``."""
         if (cached := self._entries.get(summary.first)) is None:
-            entries = self._log.small_entries(summary.first_slot, summary.last_slot)
+            entries, skipped_bytes = self._log.small_entries(summary.first_slot, summary.last_slot)
             cached = entries, STRETCH_BYTES + sum(map(len, entries.values())) + ENTRY_BYTES * len(entries)
-            step.work += len(entries)
+            step.work += len(entries) + skipped_bytes // BYTES_PER_WORK
             self._entries.put(summary.first, cached, cached[1])
         step.passed_bytes += cached[1] * (DECODED_BYTES_MAX // ENTRIES_BYTES_MAX)
         return cached[0]

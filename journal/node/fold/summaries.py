@@ -8,7 +8,7 @@ entry is. Large slots get no summary: they are cheap to read for their size, and
 busy journal.
 
 The ``summarizer`` writes them in the background. A summary is optional: where one is missing or damaged,
-readers pass over the log (``log_index``). It is deleted after its last slot.
+readers pass over the log (``log_index``). It is deleted after its first slot, since it may hold values.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Summary:
     size: int
     """The memory that it may take."""
     gap_from: int = UINT64_MAX
-    """A revision from which no earlier summary was found, so that a crowd searches storage only once."""
+    """No stored summary lies between this revision and ``first``, so a crowd searches storage only once."""
 
     def heads_in(self, start: bytes, end: bytes) -> Iterable[tuple[tuple[bytes, int], bytes]]:
         """Return the items of ``older.Heads`` for the live versions that puts superseded in a key range."""

@@ -39,7 +39,7 @@ from journal.util.lazy import dataclass
 SMALL_SLOT, LARGEST_SLOT = 8, 256
 """Limits on the mean size of a run's slots, and on that of each: its revisions or its changes, if more."""
 LONG_BYTES, OUTCOME_BYTES_MAX = 16 * 1024, 1024 * 1024
-"""The size of an entry or outcome that is dear to decode in vain, and the limit on an outcome."""
+"""An entry or outcome over the first size is long. A slot's outcome must not exceed the second."""
 RUN_SLOTS_MIN: Final = 64
 """A shorter run costs less to read than its summary, unless it reached one of the next limits."""
 RUN_SLOTS_MAX, RUN_TEXT_BYTES_MAX = 512, 256 * 1024
@@ -49,7 +49,10 @@ RUN_SPAN_MAX: Final = 2_048
 SOUGHT_BYTES: Final = 16
 """A value is sought in its entry by this many bytes, since a search prepares for all of its text."""
 INLINE_BYTES_MAX, INLINE_DIVISOR = 2_048, 4
-"""A summary holds values up to this size that the entry lacks, or that fill at most 1/N of a long one."""
+"""A summary holds a value up to this size if the entry lacks it, or is long and has N times as many bytes for
+each of its changes."""
+MISSED_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Limit on the bytes of an entry that are searched for values that it lacks."""
 STEP_SLOTS, STEP_PUTS, STEP_BYTES = 64, 128, 256 * 1024
 """Limits on what a step reads: slots, or the versions that puts superseded, and their bytes."""
 
@@ -67,7 +70,7 @@ def _is_too_large(outcome: bytes) -> bool:
 def _value_places(entry: bytes, changes: list[Change], values: bytearray) -> list[tuple[int, int]] | None:
     """Return the start and size of each value, in ``entry`` or else appended to ``values``; None if the slot
     must be decoded."""
-    places, position = [], 0
+    places, position, missed_bytes, held = [], 0, 0, bytearray()
     minor_max = len(entry) // (INLINE_DIVISOR * len(changes) or 1) if len(entry) > LONG_BYTES else -1
     for change in changes:
         key, value, _lease = change
@@ -79,12 +82,15 @@ def _value_places(entry: bytes, changes: list[Change], values: bytearray) -> lis
         start = entry.find(value[:SOUGHT_BYTES], entry.find(key, position) + len(key))
         if is_found := start > DELETED and entry.startswith(value, start):
             position = start + len(value)
+        elif (missed_bytes := missed_bytes + len(entry)) > MISSED_BYTES_MAX:
+            return None
         if len(value) <= INLINE_BYTES_MAX and (not is_found or len(value) <= minor_max):
-            start = INLINE + len(values)
-            values += value
+            start = INLINE + len(values) + len(held)
+            held += value
         elif not is_found:
             return None
         places.append((start, len(value)))
+    values += held
     return places
 
 
@@ -172,7 +178,7 @@ class Summarizer:
             self._look_up(run)
         else:
             self._run = None
-            if run.last > self._space.slots.oldest_tail:
+            if run.last > self._space.compacted and run.first > self._space.slots.base:
                 return [*self._overlapped_by(run), run.record(), self._save(run.last_slot)]
         done = self._read if self._run is None else self._run.first_slot - 1
         return [self._save(done)] if done - self._saved >= RUN_SLOTS_MAX else []

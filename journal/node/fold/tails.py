@@ -433,8 +433,9 @@ class TailHub:
         recent = self._recent_by_slot.get(slot)
         return stored_entry(self._log, slot) if recent is None else recent.entry
 
-    def small_entries(self, first: int, last: int) -> dict[int, bytes]:
-        return {} if self._recent and self._recent[0].slot <= first else small_entries(self._log, first, last)
+    def small_entries(self, first: int, last: int) -> tuple[dict[int, bytes], int]:
+        is_recent = self._recent and self._recent[0].slot <= first
+        return ({}, 0) if is_recent else small_entries(self._log, first, last)
 
     def slots_from(self, first: Slot, last: Slot | None = None) -> Iterator[FoldedSlot]:
         """Yield the folded slots from ``first`` to ``last`` that made revisions. They end early at a damaged

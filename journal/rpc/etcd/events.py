@@ -52,6 +52,8 @@ BULK_WORK_MIN: Final = 32
 """The least work of a chunk's events that pays for reading superseded versions in bulk."""
 BULK_EVENT_BYTES, BULK_BYTES_MAX = 768, 4 * 1024 * 1024
 """Limits on that read, which includes other keys: for each event, beside twice its value; and in all."""
+SHARERS_MAX: Final = 16
+"""A crowd multiplies the first limit, by at most this: not all readers that lag are at the same place."""
 BULK_EVENTS_MAX: Final = 20_000
 """Limit on the events of such a chunk, since building pauses only between its commits."""
 SCATTERED_SLOTS, SCATTERED_REVISIONS = 2, 2
@@ -295,9 +297,9 @@ class Events:
             samples = commits[0], commits[len(commits) // 2], commits[-1]
             if all(self._is_cached(commit, wanted.prev_kv) for commit in samples):
                 return None  # another watch has built these events by key, and may have tried this read
-        bytes_max = BULK_EVENT_BYTES * count + 2 * size
+        bytes_max, sharers = BULK_EVENT_BYTES * count + 2 * size, min(readers, SHARERS_MAX)
         for gap in gaps:
-            limits = [min(factor * bytes_max, BULK_BYTES_MAX) // len(gaps) for factor in (1, readers)]
+            limits = [min(factor * bytes_max, BULK_BYTES_MAX) // len(gaps) for factor in (1, sharers)]
             if (more := self._from_history(wanted, gap, *limits, is_alone=readers == 1)) is None:
                 return None
             heads.update(more)

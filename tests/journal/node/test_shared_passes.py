@@ -552,6 +552,7 @@ def test_watches_that_divide_large_slots_read_the_superseded_versions_once(monke
     """If that is over the limit, none tries it again, and each tries only its own smaller limit."""
     monkeypatch.setattr(tails, "NEAR_BYTES_MAX", -1)
     monkeypatch.setattr(events, "BULK_BYTES_MAX", bytes_max)
+    monkeypatch.setattr(shared_heads, "READ_BYTES_MIN", 0)
     journal = Journal()
     for _ in range(3):
         journal.offer(Offer(tuple(Put(b"etcd/%03d" % key, b"") for key in range(1_000))))
@@ -568,3 +569,16 @@ def test_watches_that_divide_large_slots_read_the_superseded_versions_once(monke
         (response,) = filter(None, journal.events.responses(checker.spec, checker.cursor, chunk))
         checker.check(pb.WatchResponse.FromString(b"".join(response.events)).events, 3)
     assert between.call_count == reads
+
+
+def test_shared_versions_are_read_only_between_cached_parts_and_again_with_a_higher_limit(monkeypatch):
+    monkeypatch.setattr(shared_heads, "READ_BYTES_MIN", 0)
+    journal, span = restarted(30, lambda _slot: [b"key"]), (b"k", b"l")
+    versions, shared = journal.space.versions, shared_heads.SharedHeads(journal.space)
+    expected = versions.superseded_between(1, 30, 10**6)
+    monkeypatch.setattr(versions, "superseded_between", between := Mock(wraps=versions.superseded_between))
+    assert shared.superseded_in(journal.commits, span, 30) is None
+    assert shared.superseded_in(journal.commits[10:20], span, 10**4)
+    assert shared.superseded_in(journal.commits, span, 30_000) == expected
+    reads = [(1, 30, 30), (11, 20, 10**4), (1, 10, 10**4), (21, 30, 10**4)]
+    assert [call.args for call in between.call_args_list] == reads

@@ -170,6 +170,27 @@ def test_crowd_reads_short_entries_in_a_row_past_a_rare_long_one(slots_read):
     assert slots_read == list(range(1, RUN + 1))
 
 
+def test_step_ends_after_the_summary_whose_long_entries_it_skipped(monkeypatch):
+    monkeypatch.setattr(log_index, "STEP_WORK_MAX", 500)
+    journal = Journal(summarizes=True)
+    for slot in range(1, 2 * RUN + 1):
+        journal.offer(Offer((Put(b"own", b"") if slot % 15 else Put(b"long", bytes(200_000)),)))
+    journal.restart()
+    assert journal.hub.take(journal.watch([b"own"]), 1 << 18).last == RUN
+
+
+def test_long_entry_with_a_flipped_bit_is_not_served():
+    journal = Journal(summarizes=True)
+    for slot in range(RUN):
+        journal.offer(Offer((Put(b"%d" % slot, bytes(5_000)),)))
+    journal.restart()
+    raw = journal.world.storage.get(key := number_key(ACCEPTED, 10))
+    journal.world.storage.write_now([(key, raw[:2_000] + b"\1" + raw[2_001:])], sync=True)
+    journal.hub._log.on_damage = Mock()
+    with pytest.raises(RecordDamaged):
+        journal.catch_up([journal.watch([b"9"])])
+
+
 def test_summary_without_a_table_of_values_is_used(slots_read):
     journal, key = quiet(RUN), number_key(SUMMARY, RUN)
     payload = verify_checksum(key, journal.world.storage.get(key))
@@ -343,12 +364,11 @@ def test_lookups_of_superseded_versions_read_a_page_once_and_stop_at_their_limit
 
 def test_summaries_that_an_earlier_release_left_below_the_log_are_deleted_in_steps():
     journal = quiet()
-    left = list(journal.world.storage.iterate(number_key(SUMMARY, 1), family_end(SUMMARY)))
     journal.space.slots.base = 170
-    for remaining in (3, 1, 1):
+    for remaining in ([120, 160, 200], [200], []):
         journal.world.trim_step(2)
         journal.flush()
-        assert stored(journal.world.storage) == [number_of(key) for key, _raw in left[-remaining:]]
+        assert stored(journal.world.storage) == remaining
 
 
 def test_slots_of_neighbouring_revisions_are_found_without_a_search_each():
@@ -383,7 +403,7 @@ async def test_nodes_store_summaries_and_delete_them_with_the_log_or_for_a_snaps
         await cluster.start(lagging)
         await cluster.converge()
         await cluster.until(lambda: not leader.parts.writer.space_writes)
-        kept = [last for last in range(10, 176, 10) if last > leader.space.slots.base]
+        kept = [last for last in range(10, 176, 10) if last - 10 >= leader.space.slots.base]
         assert stored(leader.space.reader) == kept and 0 < len(kept) < 15
         assert stored(cluster.storages[lagging]) == []
         await load(cluster, 10, first=176)

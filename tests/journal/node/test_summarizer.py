@@ -157,6 +157,15 @@ def test_run_of_long_keys_ends_early(monkeypatch):
     assert stored(quiet(9).world.storage) == [9]
 
 
+@pytest.mark.parametrize(("missed_max", "values"), [(0, b""), (10**6, b"\x81\xa1n\x02")])
+def test_search_for_computed_values_has_a_limit(monkeypatch, missed_max, values):
+    monkeypatch.setattr(summarizer, "MISSED_BYTES_MAX", missed_max)
+    journal = quiet(RUN - 1)
+    journal.offer(Offer((Put(b"key", b"\x81\xa1n\x01"), Adjust(b"key", {"n": 1}))))
+    journal.flush()
+    assert journal.hub.summaries.reaching(1).values == values
+
+
 def test_slots_without_a_revision_do_not_end_a_run():
     journal = quiet(RUN - 1)
     for _ in range(3 * summarizer.STEP_SLOTS):
