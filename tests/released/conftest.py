@@ -17,7 +17,7 @@ from synod.cli.values import to_json
 from tests.released.make import unpack
 
 HERE = Path(__file__).parent
-FIRST, SECOND, THIRD, FOURTH, FIFTH = "fb476e4", "45a87bd", "735d3f7d", "95b224d9", "4490d893"
+FIRST, SECOND, THIRD, FOURTH, FIFTH = "fb476e4", "45a87bd", "735d3f7d", "95b224d9", "8f899606"
 READY_S = 60.0
 
 
