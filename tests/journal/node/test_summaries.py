@@ -371,6 +371,25 @@ def test_summaries_that_an_earlier_release_left_below_the_log_are_deleted_in_ste
         assert stored(journal.world.storage) == remaining
 
 
+def test_value_in_a_summary_is_deleted_with_its_slot():
+    journal, secret = quiet(RUN // 2), b"a password"
+    journal.offer(Offer((Put(b"secret", secret), Put(b"long", bytes(40_000)))))
+    for _ in range(RUN // 2):
+        journal.offer(Offer((Delete(b"secret"), Put(b"long", b""))))
+    journal.flush()
+
+    def families_with_secret() -> set[bytes]:
+        return {key[:1] for key, raw in journal.world.storage.iterate(b"", b"\xff") if secret in raw}
+
+    assert SUMMARY in families_with_secret()
+    journal.world.compact(journal.space.revision)
+    journal.world.compact_all(50)
+    for _trim_then_sweep in range(2):
+        journal.world.trim_step(1_000)
+        journal.flush()
+    assert not families_with_secret()
+
+
 def test_slots_of_neighbouring_revisions_are_found_without_a_search_each():
     slots = quiet().space.slots
     assert [slots.of_revision(revision) for revision in OWN] == OWN
