@@ -110,7 +110,7 @@ class Slots:
         self._slots_ahead = 0
         """The slot less the revision, in the last search among the slots that are not indexed in memory."""
         self._summaries_swept = 0
-        """No summary begins at or below this revision. It starts at 0, since earlier releases delete none."""
+        """The sweep goes on with the summaries that end after this revision. Earlier releases delete none."""
         self._space = space
         self._trim_before: tuple[Revision, Slot] | None = None
 
@@ -195,6 +195,11 @@ class Slots:
             self._slots_ahead = slot - revision
         return Slot(slot), self._cached_after(slot)
 
+    def revisions_of(self, first: Slot, last: Slot) -> tuple[Revision, Revision]:
+        """Return the first and last revision of the retained slots from ``first`` to ``last``."""
+        before = self.base if first <= self.first else self._cached_after(first - 1)
+        return Revision(before + 1), self._cached_after(last)
+
     def _after(self, slot: int) -> Revision:
         record = self.outcome(Slot(slot))
         if record is None:
@@ -246,7 +251,10 @@ class Slots:
             stored,
         )
         keys = [key for key, _raw in trimmed]
-        self._summaries_swept = min(number_of(keys[-1]), self.base) if len(keys) == records_max else self.base
+        # Until the trimming is stored, a summary that was queued before it may not be stored either.
+        if self._space.reader.get(number_key(OUTCOME, self.first - 1)) is None:
+            reached = number_of(keys[-1]) if len(keys) == records_max else self.base
+            self._summaries_swept = min(reached, self.base)
         return [(key, None) for key in keys]
 
     @property

@@ -153,12 +153,12 @@ class Versions:
         self.unstored = DeferredWrites(late_bytes)
         self.live = LiveKeys(partial(self._rows, extra=()), self._keep, recent or RecentKeys())
         self._tombstones: deque[tuple[bytes, int]] = deque()  # each key with the revision that deleted it
-        self._flushed_revision = self._history_gets = 0
+        self.flushed_revision = self._history_gets = 0
         self._cursor = HISTORY  # compaction has removed all history before it
 
     def restore(self, state: State) -> None:
         """Restore the flushed revision, the deferred writes and the compaction cursor from storage."""
-        self._flushed_revision = state.revision
+        self.flushed_revision = state.revision
         self.unstored.restore(self._reader, state)
         raw = self._reader.get(SWEPT)
         if raw is not None:
@@ -312,13 +312,13 @@ class Versions:
         return self._ended(key, revision)[0]
 
     def superseded_between(self, first: int, last: int, bytes_max: int) -> Heads | None:
-        """Like ``OlderVersions.between``, but None if ``last`` is not flushed. ``first`` must be after the
-        compaction."""
-        return self._older.between(first, last, bytes_max) if last <= self._flushed_revision else None
+        """Like ``OlderVersions.between``, but None if ``last`` is not flushed. The result may lack what was
+        superseded up to the compaction."""
+        return self._older.between(first, last, bytes_max) if last <= self.flushed_revision else None
 
     def superseded_by(self, puts: Sequence[tuple[bytes, int]], bytes_max: int) -> Heads | None:
         """Like ``superseded_between``, for ``OlderVersions.superseded_by``. ``puts`` are oldest first."""
-        return self._older.superseded_by(puts, bytes_max) if puts[-1][1] <= self._flushed_revision else None
+        return self._older.superseded_by(puts, bytes_max) if puts[-1][1] <= self.flushed_revision else None
 
     def presence_at(self, key: bytes, record: Stored, revision: int) -> Stored:
         """Return a record that is a tombstone or ``ABSENT`` exactly if ``key`` was absent at ``revision``."""
@@ -361,7 +361,7 @@ class Versions:
 
     def _ended(self, key: bytes, end: int) -> tuple[Stored, bool]:
         """Return the record of ``key`` superseded at revision ``end``, and whether it includes its value."""
-        if end > self._flushed_revision:
+        if end > self.flushed_revision:
             for slot in self._unflushed:
                 if end <= slot.revision:
                     return slot.ended(key, end), True
@@ -425,7 +425,7 @@ class Versions:
     ) -> Steps[int]:
         """Add a slot's superseded versions to ``page`` without their values, or else whole to ``writes``. Add
         their successors to ``unstored`` if the write may be deferred. Return the cache bytes superseded."""
-        before = self._unflushed[-1].revision if self._unflushed else self._flushed_revision
+        before = self._unflushed[-1].revision if self._unflushed else self.flushed_revision
         changed, superseded = changes.changed, changes.superseded
         index, cached_bytes = 0, 0
         while index < len(superseded):
@@ -479,7 +479,7 @@ class Versions:
     def _evict(self) -> bool:
         """Drop records of the old generation until the cache is within its limits; return whether it is.
         Unflushed records move to the young generation instead, because reads find them only in the cache."""
-        young, old, flushed = self.young, self._old, self._flushed_revision
+        young, old, flushed = self.young, self._old, self.flushed_revision
         while (
             len(young) + len(old) > self._cache_records_max
             or self._young_bytes + self._old_bytes > self._cache_bytes_max
@@ -498,12 +498,12 @@ class Versions:
         """Record that the writes of all slots up to ``slot`` are in storage."""
         unflushed = self._unflushed
         while unflushed and unflushed[0].slot <= slot:
-            self._flushed_revision = unflushed.popleft().revision
+            self.flushed_revision = unflushed.popleft().revision
         while self._uncached and self._uncached[0].slot <= slot:
             self._uncached.popleft()
         self.unstored.flushed(slot)
         tombstones = self._tombstones
-        while len(tombstones) > TOMBSTONES_CACHED_MAX and tombstones[0][1] <= self._flushed_revision:
+        while len(tombstones) > TOMBSTONES_CACHED_MAX and tombstones[0][1] <= self.flushed_revision:
             key, revision = tombstones.popleft()
             record = self.young.get(key) or self._old.get(key)
             if record and record[MODIFIED] == revision:
@@ -573,7 +573,7 @@ class Versions:
 
     def _sweep_end(self, compacted: int) -> bytes:
         # Stop at the flushed revision, or the cursor would skip history that is not yet in storage.
-        return HISTORY + NUMBER.pack(min(compacted, self._flushed_revision) + 1)
+        return HISTORY + NUMBER.pack(min(compacted, self.flushed_revision) + 1)
 
     def _peek(self, key: bytes) -> Stored:
         """Return the current record of ``key`` without changing the cache."""

@@ -34,6 +34,7 @@ from journal.node.fold.watches import Ranges
 from journal.offers import UINT64_MAX, prefix_range
 from journal.space.passes import (
     BYTES_PER_WORK,
+    CHANGE_BYTES,
     INDEX_BITS,
     FoldedSlot,
     decode_some,
@@ -200,7 +201,8 @@ class _LongSlots:
         if not isinstance(folded := self._cache.get(slot), FoldedSlot):
             folded = self._log.slot_at(slot)
             if folded.size >= LONG_SLOT_BYTES:
-                self._cache.put(slot, folded, 2 * folded.size)  # it keeps its commits too
+                changes = sum([len(commit.changes) for commit in folded.decoded()])  # which it keeps
+                self._cache.put(slot, folded, 2 * folded.size + CHANGE_BYTES * changes)
         return folded
 
 

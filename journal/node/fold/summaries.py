@@ -8,7 +8,7 @@ entry is. Large slots get no summary: they are cheap to read for their size, and
 busy journal.
 
 The ``summarizer`` writes them in the background. A summary is optional: where one is missing or damaged,
-readers pass over the log (``log_index``). It is deleted after its first slot, since it may hold values.
+readers pass over the log (``log_index``). It is deleted with its first slot, since it may hold values.
 """
 
 from __future__ import annotations

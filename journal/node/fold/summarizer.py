@@ -49,8 +49,8 @@ RUN_SPAN_MAX: Final = 2_048
 SOUGHT_BYTES: Final = 16
 """A value is sought in its entry by this many bytes, since a search prepares for all of its text."""
 INLINE_BYTES_MAX, INLINE_DIVISOR = 2_048, 4
-"""A summary holds a value up to this size if the entry lacks it, or is long and has N times as many bytes for
-each of its changes."""
+"""A summary holds a value up to this size if the entry lacks it, or if the entry is long and the value is at
+most 1/N of its bytes per change."""
 MISSED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Limit on the bytes of an entry that are searched for values that it lacks."""
 STEP_SLOTS, STEP_PUTS, STEP_BYTES = 64, 128, 256 * 1024

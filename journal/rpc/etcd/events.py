@@ -156,6 +156,8 @@ class _Latest:
 
 _Piece = tuple[Revision, Revision, list[bytes]]
 """Encoded events, of the revisions from the first to the second."""
+_HeadsRead = Generator[None, None, Heads | None]
+"""A read of superseded versions, which may pause."""
 
 
 def _in_bulk(wanted: WatchSpec, commits: list[Commit], heads: Heads) -> Generator[_Piece | None, None, int]:
@@ -242,7 +244,8 @@ class Events:
         commits = chunk.commits
         # A watch that is deriving previous values from earlier events would lose track of them.
         is_deriving = prev_kv and self._latest.get((wanted.span, prev_kv, seen)) is not None
-        if not is_deriving and (heads := self._superseded(wanted, commits, chunk.readers)) is not None:
+        heads = None if is_deriving else (yield from self._superseded(wanted, commits, chunk.readers))
+        if heads is not None:
             if done := (yield from _in_bulk(wanted, commits, heads)):
                 seen, commits = commits[done - 1].revision, commits[done:]
             del heads
@@ -278,7 +281,7 @@ class Events:
         if latest and latest.records and latest.size <= LATEST_BYTES_MAX:
             self._latest.put((wanted.span, prev_kv, seen), latest, latest.size)
 
-    def _superseded(self, wanted: WatchSpec, commits: list[Commit], readers: int) -> Heads | None:
+    def _superseded(self, wanted: WatchSpec, commits: list[Commit], readers: int) -> _HeadsRead:
         """Return the versions that the puts of ``commits`` superseded; None to build the events by key."""
         count, puts, size = encoding.measure(commits, *wanted.span)
         if not 0 < count <= BULK_EVENTS_MAX:
@@ -300,7 +303,7 @@ class Events:
         bytes_max, sharers = BULK_EVENT_BYTES * count + 2 * size, min(readers, SHARERS_MAX)
         for gap in gaps:
             limits = [min(factor * bytes_max, BULK_BYTES_MAX) // len(gaps) for factor in (1, sharers)]
-            if (more := self._from_history(wanted, gap, *limits, is_alone=readers == 1)) is None:
+            if (more := (yield from self._from_history(wanted, gap, *limits, is_alone=readers == 1))) is None:
                 return None
             heads.update(more)
         return heads
@@ -322,7 +325,7 @@ class Events:
 
     def _from_history(
         self, wanted: WatchSpec, commits: list[Commit], bytes_max: int, shared_max: int, *, is_alone: bool
-    ) -> Heads | None:
+    ) -> _HeadsRead:
         """Read ``bytes_max`` at most, or ``shared_max`` if other watches may use what is read."""
         versions, puts = self._space.versions, encoding.measure(commits, *wanted.span)[1]
         try:
@@ -331,8 +334,8 @@ class Events:
             if not wanted.prev_kv and _is_scattered(commits, puts):
                 return versions.superseded_by(_puts_of(commits, wanted.span), bytes_max)
             if not is_alone:
-                heads = self._shared_heads.superseded_in(commits, wanted.span, shared_max)
-                if heads is not None:
+                heads = yield from self._shared_heads.superseded_in(commits, wanted.span, shared_max)
+                if heads is not None or commits[0].revision <= self._space.slots.oldest_tail:
                     return heads
             return versions.superseded_between(commits[0].revision, commits[-1].revision, bytes_max)
         except RecordDamaged:  # perhaps of a key that the watch does not need

@@ -6,6 +6,7 @@ Storage has those versions by revision, not by key. Without the cache, each watc
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Generator
 from operator import itemgetter
 from typing import Final, NamedTuple
 
@@ -19,6 +20,8 @@ from journal.util.lru import SpanCache
 CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
 READ_BYTES_MIN: Final = 128 * 1024
 """A few revisions between cached parts may need the whole page of a large slot."""
+PAUSE_VERSIONS: Final = 4_000
+"""Reading pauses once it has decoded this many versions."""
 PART_BYTES: Final = 500
 """Python's memory overhead for a part."""
 _REVISION: Final = itemgetter(0)
@@ -26,6 +29,8 @@ _REVISION: Final = itemgetter(0)
 
 
 class _Part(NamedTuple):
+    """The versions of whole slots, since storage has one page for each slot."""
+
     first: int
     last: int
     heads: Heads
@@ -38,32 +43,48 @@ class SharedHeads:
         self._parts: SpanCache[_Part] = SpanCache(CACHE_BYTES_MAX)
         self._failed = 0, 0, 0.0
         """The first and last revision of the latest read that failed, and its limit in bytes a revision."""
+        self._decoded = 0  # versions since the last pause
 
-    def superseded_in(self, commits: list[Commit], keys: Span, bytes_max: int) -> Heads | None:
-        """Return the versions of ``keys`` that ``commits`` superseded; None if they are not all flushed, or
-        would cost over ``bytes_max`` to read. Raises ``RecordDamaged``."""
+    def superseded_in(
+        self, commits: list[Commit], keys: Span, bytes_max: int
+    ) -> Generator[None, None, Heads | None]:
+        """Return the versions of ``keys`` that ``commits`` superseded, and yield where the caller may pause.
+
+        Returns None if they are not all flushed, were compacted in a pause, or a read would cost more than
+        both its share of ``bytes_max`` and ``READ_BYTES_MIN``. Raises ``RecordDamaged``.
+        """
+        if commits[-1].revision > self._space.versions.flushed_revision:
+            return None
         heads, index = Heads(), 0
         bytes_each = bytes_max / (commits[-1].revision + 1 - commits[0].revision)
         while index < len(commits):
-            part = self._parts.covering(first := commits[index].revision)
+            if self._decoded >= PAUSE_VERSIONS:
+                self._decoded = 0
+                yield
+                if commits[0].revision <= self._space.slots.oldest_tail:
+                    return None
+            part = self._parts.covering(revision := commits[index].revision)
             if part is None:
-                following = self._parts.first_after(first) or commits[-1].revision + 1
+                following = self._parts.first_after(revision) or commits[-1].revision + 1
                 end = bisect_right(commits, following - 1, index, key=_REVISION)
-                if (part := self._read(first, commits[end - 1].revision, bytes_each)) is None:
+                first, last = self._space.slots.revisions_of(commits[index].slot, commits[end - 1].slot)
+                if (part := self._read(first, last, bytes_each, bytes_max)) is None:
                     return None
             end = bisect_right(commits, part.last, index, key=_REVISION)
             encoding.copy_heads(commits[index:end], keys, part.heads, heads)
             index = end
         return heads
 
-    def _read(self, first: int, last: int, bytes_each: float) -> _Part | None:
+    def _read(self, first: int, last: int, bytes_each: float, bytes_max: int) -> _Part | None:
         failed_first, failed_last, failed_each = self._failed
         if first <= failed_last and failed_first <= last and bytes_each < 2 * failed_each:
             return None  # or each watch of the crowd would read as much in vain
-        bytes_max = max(int(bytes_each * (last + 1 - first)), READ_BYTES_MIN)
-        if (heads := self._space.versions.superseded_between(first, last, bytes_max)) is None:
+        share = min(int(bytes_each * (last + 1 - first)), bytes_max)
+        heads = self._space.versions.superseded_between(first, last, max(share, READ_BYTES_MIN))
+        if heads is None:
             self._failed = first, last, bytes_each
             return None
+        self._decoded += len(heads)
         size = PART_BYTES + sum([len(key) + CACHED_VERSION_BYTES for key, _end in heads])
         self._parts.add(part := _Part(first, last, heads), size)
         return part

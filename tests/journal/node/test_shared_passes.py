@@ -207,6 +207,8 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (summarizer, "INLINE_BYTES_MAX", [0, 2_048]),
         (shared_heads, "CACHE_BYTES_MAX", [0, 10**6]),
         (shared_heads, "encoding", ENCODINGS),
+        (shared_heads, "PAUSE_VERSIONS", [1, 4_000]),
+        (shared_heads, "READ_BYTES_MIN", [0, 10**6]),
         (log_index, "ENTRIES_BYTES_MAX", [1, 10**6]),
         (tails, "FEW_CHANGES_DIVISOR", [0, 32]),
         (tails, "FEW_KEYS_MIN", [1, 8]),
@@ -247,13 +249,16 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         if turn == 150 and seed % 3 == 0:
             journal.world.compact(rng.randrange(space.revision // 2))
             journal.world.compact_all(50)
-            journal.world.trim_step(100)
+            journal.world.trim_step(rng.choice([2, 100]))
             journal.flush()
         elif (action := rng.random()) < 0.06:
             after = rng.choice([space.compacted, rng.randint(space.compacted, space.revision)])
             readers.append(rng.choice([Tail, EtcdWatch])(journal, rng, after))
         elif action < 0.12:
             write()
+        elif action < 0.14:
+            journal.world.trim_step(2)
+            journal.flush()
         elif pending:
             step(rng.choice(pending))
     while pending := [reader for reader in readers if reader.watch.first is not None]:
@@ -571,14 +576,66 @@ def test_watches_that_divide_large_slots_read_the_superseded_versions_once(monke
     assert between.call_count == reads
 
 
+def read_shared(shared, wanted, span, bytes_max):
+    with pytest.raises(StopIteration) as end:
+        next(shared.superseded_in(wanted, span, bytes_max))
+    return end.value.value
+
+
 def test_shared_versions_are_read_only_between_cached_parts_and_again_with_a_higher_limit(monkeypatch):
     monkeypatch.setattr(shared_heads, "READ_BYTES_MIN", 0)
     journal, span = restarted(30, lambda _slot: [b"key"]), (b"k", b"l")
     versions, shared = journal.space.versions, shared_heads.SharedHeads(journal.space)
     expected = versions.superseded_between(1, 30, 10**6)
     monkeypatch.setattr(versions, "superseded_between", between := Mock(wraps=versions.superseded_between))
-    assert shared.superseded_in(journal.commits, span, 30) is None
-    assert shared.superseded_in(journal.commits[10:20], span, 10**4)
-    assert shared.superseded_in(journal.commits, span, 30_000) == expected
+    assert read_shared(shared, journal.commits, span, 30) is None
+    assert read_shared(shared, journal.commits[10:20], span, 10**4)
+    assert read_shared(shared, journal.commits, span, 30_000) == expected
     reads = [(1, 30, 30), (11, 20, 10**4), (1, 10, 10**4), (21, 30, 10**4)]
     assert [call.args for call in between.call_args_list] == reads
+
+
+@pytest.mark.parametrize("are_stored_whole", [False, True])
+def test_watches_that_each_want_one_revision_of_a_large_slot_read_it_once(monkeypatch, are_stored_whole):
+    journal, names = Journal(), [b"%d" % key for key in range(50)]
+    for _ in range(3):
+        journal.offer(*[Offer((Put(key, b""),)) for key in names])
+        journal.restart() if are_stored_whole else journal.flush()
+    versions, shared = journal.space.versions, shared_heads.SharedHeads(journal.space)
+    monkeypatch.setattr(versions, "superseded_between", between := Mock(wraps=versions.superseded_between))
+    for index in random.Random(0).sample(range(50), 50):
+        commit = journal.commits[50 + index]
+        assert [*read_shared(shared, [commit], (b"0", b"a"), 1)] == [(names[index], commit.revision)]
+    assert [call.args[:2] for call in between.call_args_list] == [(51, 100)]
+
+
+def test_versions_are_shared_as_soon_as_they_are_flushed():
+    journal = Journal()
+    for _ in range(3):
+        journal.offer(Offer((Put(b"key", b""),)))
+    shared = shared_heads.SharedHeads(journal.space)
+    assert read_shared(shared, journal.commits, (b"k", b"l"), 10**6) is None
+    journal.flush()
+    assert len(read_shared(shared, journal.commits, (b"k", b"l"), 10**6)) == 2
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_crowd_pauses_between_reads_of_versions_and_notices_a_compaction(monkeypatch, is_compacted):
+    monkeypatch.setattr(shared_heads, "PAUSE_VERSIONS", 40)
+    journal = restarted(4, lambda _slot: [b"etcd/%d" % key for key in range(40)])
+    checker = EtcdWatch(journal, random.Random(0), 40)
+    checker.spec = WatchSpec(keys.ALL, 41, puts=True, deletes=True, prev_kv=False, fragment=False)
+    assert read_shared(journal.events._shared_heads, journal.commits[120:], keys.ALL, 10**6)
+    responses = journal.events.responses(
+        checker.spec, Cursor(), journal.hub.read(40, 10**6)._replace(readers=2)
+    )
+    assert next(responses) is None
+    if is_compacted:
+        journal.world.compact(120)
+        journal.world.compact_all(50)
+        with pytest.raises(RevisionCompacted):
+            list(responses)
+    else:
+        pause, response = responses
+        assert pause is None
+        checker.check(pb.WatchResponse.FromString(b"".join(response.events)).events, 160)

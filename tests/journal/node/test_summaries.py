@@ -371,6 +371,48 @@ def test_summaries_that_an_earlier_release_left_below_the_log_are_deleted_in_ste
         assert stored(journal.world.storage) == remaining
 
 
+@pytest.mark.parametrize(
+    ("value_sizes", "count"),
+    [
+        ([0] * 1_100, passes.SMALL_ENTRIES_MAX + 1),
+        (([0] * 9 + [900_000]) * 12, 90),  # ten long ones are over the limit in bytes
+        ([0, 5_000] * 10, 2),
+    ],
+)
+def test_read_of_small_entries_in_a_row_has_limits(value_sizes, count):
+    journal = Journal()
+    for size in value_sizes:
+        journal.offer(Offer((Put(b"key", bytes(size)),)))
+    journal.flush()
+    assert len(passes.small_entries(journal.hub._log, 1, len(value_sizes))[0]) == count
+
+
+def test_cache_of_long_slots_counts_their_decoded_changes():
+    journal = Journal()
+    journal.offer(Offer(tuple(Put(b"%d" % key, bytes(64)) for key in range(256))))
+    journal.flush()
+    long_slots = log_index._LongSlots(journal.hub)
+    long_slots.slot_at(1)
+    assert long_slots._cache.bytes > 256 * passes.CHANGE_BYTES
+
+
+def test_summary_that_is_still_being_written_when_its_slots_are_trimmed_is_deleted():
+    journal = quiet(RUN)
+    world, key = journal.world, number_key(SUMMARY, RUN)
+    world.compact(RUN)
+    world.compact_all(50)
+    world.flush()
+    world.pending.append((journal.space.applied, [(key, world.storage.get(key))]))
+    world.storage.write_now([(key, None)], sync=True)
+    for _trim_then_sweep in range(2):
+        world.trim_step(1_000)
+    world.flush()
+    assert journal.space.slots.base and stored(world.storage) == [RUN]
+    world.trim_step(1_000)
+    world.flush()
+    assert not stored(world.storage)
+
+
 def test_value_in_a_summary_is_deleted_with_its_slot():
     journal, secret = quiet(RUN // 2), b"a password"
     journal.offer(Offer((Put(b"secret", secret), Put(b"long", bytes(40_000)))))

@@ -949,7 +949,7 @@ def read_before_a_keys_creation_returns_a_version(patch: pytest.MonkeyPatch) -> 
 def cache_evicts_unflushed_records(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_evict")
     def evict(original: Any, self: Versions) -> Any:
-        with overridden(self, "_flushed_revision", EVER):
+        with overridden(self, "flushed_revision", EVER):
             return original(self)
 
 
@@ -977,7 +977,7 @@ def scan_misses_unflushed_changes(patch: pytest.MonkeyPatch) -> None:
 def history_lookup_misses_unflushed_versions(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_ended")
     def ended(original: Any, self: Versions, key: bytes, end: int) -> Any:
-        with overridden(self, "_flushed_revision", EVER):
+        with overridden(self, "flushed_revision", EVER):
             return original(self, key, end)
 
 
@@ -985,7 +985,7 @@ def history_lookup_misses_unflushed_versions(patch: pytest.MonkeyPatch) -> None:
 def compaction_deletes_readable_versions(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, Versions, "_sweep_end")
     def sweep_end(_original: Any, self: Versions, compacted: int) -> bytes:
-        return HISTORY + NUMBER.pack(min(compacted, self._flushed_revision) + 2)
+        return HISTORY + NUMBER.pack(min(compacted, self.flushed_revision) + 2)
 
 
 @bug
