@@ -243,6 +243,8 @@ class Slots:
         return [*removed, trimmed_write(Slot(last - 1))]
 
     def _sweep_summaries(self, records_max: int) -> list[Write]:
+        if self._space.reader.get(number_key(OUTCOME, self.first - 1)) is not None:
+            return []  # the trimming is not stored yet, so a summary that was queued before it may not be
         start = number_key(SUMMARY, self._summaries_swept + 1)
         stored = islice(self._space.reader.iterate(start, family_end(SUMMARY)), records_max)
         # A summary's payload begins with its first revision.
@@ -251,10 +253,7 @@ class Slots:
             stored,
         )
         keys = [key for key, _raw in trimmed]
-        # Until the trimming is stored, a summary that was queued before it may not be stored either.
-        if self._space.reader.get(number_key(OUTCOME, self.first - 1)) is None:
-            reached = number_of(keys[-1]) if len(keys) == records_max else self.base
-            self._summaries_swept = min(reached, self.base)
+        self._summaries_swept = min(number_of(keys[-1]), self.base) if len(keys) == records_max else self.base
         return [(key, None) for key in keys]
 
     @property

@@ -15,13 +15,14 @@ from journal.rpc.etcd import encoding
 from journal.rpc.etcd.keys import Span
 from journal.space import Space
 from journal.space.older import CACHED_VERSION_BYTES, Heads
+from journal.util.lazy import dataclass
 from journal.util.lru import SpanCache
 
-CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
-READ_BYTES_MIN: Final = 128 * 1024
-"""A few revisions between cached parts may need the whole page of a large slot."""
-PAUSE_VERSIONS: Final = 4_000
-"""Reading pauses once it has decoded this many versions."""
+CACHE_BYTES_MAX, FAILURES_MAX = 32 * 1024 * 1024, 4_096
+READ_BYTES_MIN: Final = 512 * 1024
+"""A few revisions may need all versions of a large slot."""
+PAUSE_WORK, READ_WORK = 4_000, 100
+"""The work after which reading pauses, and that of a read. Each version that it decodes adds 1."""
 PART_BYTES: Final = 500
 """Python's memory overhead for a part."""
 _REVISION: Final = itemgetter(0)
@@ -37,13 +38,22 @@ class _Part(NamedTuple):
     """All that the revisions ``first`` to ``last`` superseded."""
 
 
+@dataclass(slots=True)
+class _Failure:
+    """A read of the revisions ``first`` to ``last`` that exceeded its limit of ``bytes_each`` a revision."""
+
+    first: int
+    last: int
+    bytes_each: float
+
+
 class SharedHeads:
     def __init__(self, space: Space) -> None:
         self._space = space
         self._parts: SpanCache[_Part] = SpanCache(CACHE_BYTES_MAX)
-        self._failed = 0, 0, 0.0
-        """The first and last revision of the latest read that failed, and its limit in bytes a revision."""
-        self._decoded = 0  # versions since the last pause
+        self._failures: SpanCache[_Failure] = SpanCache(FAILURES_MAX)
+        """Kept so that the rest of a crowd does not read as much in vain."""
+        self._work = 0  # since the last pause
 
     def superseded_in(
         self, commits: list[Commit], keys: Span, bytes_max: int
@@ -58,8 +68,8 @@ class SharedHeads:
         heads, index = Heads(), 0
         bytes_each = bytes_max / (commits[-1].revision + 1 - commits[0].revision)
         while index < len(commits):
-            if self._decoded >= PAUSE_VERSIONS:
-                self._decoded = 0
+            if self._work >= PAUSE_WORK:
+                self._work = 0
                 yield
                 if commits[0].revision <= self._space.slots.oldest_tail:
                     return None
@@ -68,23 +78,27 @@ class SharedHeads:
                 following = self._parts.first_after(revision) or commits[-1].revision + 1
                 end = bisect_right(commits, following - 1, index, key=_REVISION)
                 first, last = self._space.slots.revisions_of(commits[index].slot, commits[end - 1].slot)
-                if (part := self._read(first, last, bytes_each, bytes_max)) is None:
+                share = min(int(bytes_each * (last + 1 - first)), bytes_max)
+                if (part := self._read(first, last, max(share, READ_BYTES_MIN))) is None:
                     return None
             end = bisect_right(commits, part.last, index, key=_REVISION)
             encoding.copy_heads(commits[index:end], keys, part.heads, heads)
             index = end
         return heads
 
-    def _read(self, first: int, last: int, bytes_each: float, bytes_max: int) -> _Part | None:
-        failed_first, failed_last, failed_each = self._failed
-        if first <= failed_last and failed_first <= last and bytes_each < 2 * failed_each:
-            return None  # or each watch of the crowd would read as much in vain
-        share = min(int(bytes_each * (last + 1 - first)), bytes_max)
-        heads = self._space.versions.superseded_between(first, last, max(share, READ_BYTES_MIN))
-        if heads is None:
-            self._failed = first, last, bytes_each
+    def _read(self, first: int, last: int, bytes_max: int) -> _Part | None:
+        bytes_each = bytes_max / (last + 1 - first)
+        failure = self._failures.covering(first) or self._failures.covering(last)
+        if failure is not None and bytes_each < 2 * failure.bytes_each:
             return None
-        self._decoded += len(heads)
+        if (heads := self._space.versions.superseded_between(first, last, bytes_max)) is None:
+            self._work += PAUSE_WORK
+            if failure is not None and failure.first == first:
+                failure.last, failure.bytes_each = last, bytes_each
+            else:
+                self._failures.add(_Failure(first, last, bytes_each), 1)
+            return None
+        self._work += READ_WORK + len(heads)
         size = PART_BYTES + sum([len(key) + CACHED_VERSION_BYTES for key, _end in heads])
         self._parts.add(part := _Part(first, last, heads), size)
         return part

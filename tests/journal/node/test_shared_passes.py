@@ -207,7 +207,7 @@ def test_readers_that_catch_up_together_get_what_a_lone_reader_gets(monkeypatch,
         (summarizer, "INLINE_BYTES_MAX", [0, 2_048]),
         (shared_heads, "CACHE_BYTES_MAX", [0, 10**6]),
         (shared_heads, "encoding", ENCODINGS),
-        (shared_heads, "PAUSE_VERSIONS", [1, 4_000]),
+        (shared_heads, "PAUSE_WORK", [1, 4_000]),
         (shared_heads, "READ_BYTES_MIN", [0, 10**6]),
         (log_index, "ENTRIES_BYTES_MAX", [1, 10**6]),
         (tails, "FEW_CHANGES_DIVISOR", [0, 32]),
@@ -577,9 +577,12 @@ def test_watches_that_divide_large_slots_read_the_superseded_versions_once(monke
 
 
 def read_shared(shared, wanted, span, bytes_max):
-    with pytest.raises(StopIteration) as end:
-        next(shared.superseded_in(wanted, span, bytes_max))
-    return end.value.value
+    reading = shared.superseded_in(wanted, span, bytes_max)
+    try:
+        while True:
+            next(reading)
+    except StopIteration as end:
+        return end.value
 
 
 def test_shared_versions_are_read_only_between_cached_parts_and_again_with_a_higher_limit(monkeypatch):
@@ -597,16 +600,36 @@ def test_shared_versions_are_read_only_between_cached_parts_and_again_with_a_hig
 
 @pytest.mark.parametrize("are_stored_whole", [False, True])
 def test_watches_that_each_want_one_revision_of_a_large_slot_read_it_once(monkeypatch, are_stored_whole):
-    journal, names = Journal(), [b"%d" % key for key in range(50)]
+    journal, names = Journal(), [b"%d" % key for key in range(500)]
     for _ in range(3):
         journal.offer(*[Offer((Put(key, b""),)) for key in names])
         journal.restart() if are_stored_whole else journal.flush()
     versions, shared = journal.space.versions, shared_heads.SharedHeads(journal.space)
     monkeypatch.setattr(versions, "superseded_between", between := Mock(wraps=versions.superseded_between))
-    for index in random.Random(0).sample(range(50), 50):
-        commit = journal.commits[50 + index]
+    for index in random.Random(0).sample(range(500), 50):
+        commit = journal.commits[500 + index]
         assert [*read_shared(shared, [commit], (b"0", b"a"), 1)] == [(names[index], commit.revision)]
-    assert [call.args[:2] for call in between.call_args_list] == [(51, 100)]
+    assert [call.args[:2] for call in between.call_args_list] == [(501, 1_000)]
+
+
+def test_slots_that_are_too_large_to_share_are_tried_once_each_and_again_by_a_wide_watch(monkeypatch):
+    monkeypatch.setattr(shared_heads, "READ_BYTES_MIN", 1_000)
+    journal, span = Journal(), (b"0", b"a")
+    for _ in range(4):
+        journal.offer(*[Offer((Put(b"%d" % key, b""),)) for key in range(20)])
+        journal.restart()
+    versions, shared = journal.space.versions, shared_heads.SharedHeads(journal.space)
+    monkeypatch.setattr(versions, "superseded_between", between := Mock(wraps=versions.superseded_between))
+    pauses = sum(
+        len([*shared.superseded_in([journal.commits[first + watch]], span, 1_000)])
+        for watch in range(20)
+        for first in (20, 40, 60)
+    )
+    assert between.call_count == pauses == 3
+    for bytes_max in (2_000, 3_000):
+        assert read_shared(shared, journal.commits[20:40], span, bytes_max) is None
+    assert between.call_count == 4 and shared._failures._firsts == [21, 41, 61]
+    assert len(read_shared(shared, journal.commits[20:40], span, 10_000)) == 20
 
 
 def test_versions_are_shared_as_soon_as_they_are_flushed():
@@ -621,7 +644,7 @@ def test_versions_are_shared_as_soon_as_they_are_flushed():
 
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_crowd_pauses_between_reads_of_versions_and_notices_a_compaction(monkeypatch, is_compacted):
-    monkeypatch.setattr(shared_heads, "PAUSE_VERSIONS", 40)
+    monkeypatch.setattr(shared_heads, "PAUSE_WORK", 40)
     journal = restarted(4, lambda _slot: [b"etcd/%d" % key for key in range(40)])
     checker = EtcdWatch(journal, random.Random(0), 40)
     checker.spec = WatchSpec(keys.ALL, 41, puts=True, deletes=True, prev_kv=False, fragment=False)
