@@ -187,7 +187,7 @@ class PeerStatus:
     chosen: Slot
     """The slot up to which the peer is known to have learned; 0 if it never reported one."""
     lag: int
-    """Slots by which the peer trails this node, according to ``chosen``; 0 if it never reported one."""
+    """Slots by which the peer trails this node, according to ``chosen``; 0 unless this node leads."""
     why: str
     """The reason why the stream is down; empty if it is up or the reason is unknown."""
 

@@ -111,7 +111,8 @@ class Report:
         for node in sorted(core.endpoints):
             if node != self._config.node:
                 link, chosen = links.get(node, no_link), chosen_by_peer.get(node, Slot(0))
-                lag = max(0, core.chosen - chosen) if chosen else 0
+                # Peers report only to the leader, so what another node has heard only grows stale.
+                lag = max(0, core.chosen - chosen) if chosen and self._parts.leader_state.leads else 0
                 link_state = (link.connected, link.heard_ago_s, link.round_trip_s)
                 peers.append(PeerStatus(node, *link_state, chosen, lag, link.why))
         return tuple(peers)

@@ -25,10 +25,14 @@ from journal.program.metric_families import (
     histogram,
     page,
 )
+from journal.program.monitoring import version
 from journal.status import ALARMS, WRITE_STUCK_S, NodeStatus
 
 if TYPE_CHECKING:
     from journal.node import Node
+
+_VERSION = version()
+"""Read at startup, since an upgrade may replace the package under a running node."""
 
 
 def _metrics_of(node: Node) -> Iterator[Metric]:
@@ -44,7 +48,12 @@ def _metrics_of(node: Node) -> Iterator[Metric]:
 
 def _leadership(node: Node, status: NodeStatus) -> Iterator[Metric]:
     counters = node.counters
-    info = {"node": str(status.node), "cluster": status.cluster, "endpoint": status.endpoint}
+    info = {
+        "node": str(status.node),
+        "cluster": status.cluster,
+        "endpoint": status.endpoint,
+        "version": _VERSION,
+    }
     yield gauge_table(
         "synod_node_info", "Always 1; the labels identify the node.", list(info), {tuple(info.values()): 1}
     )
@@ -134,7 +143,7 @@ def _peers(node: Node, status: NodeStatus) -> Iterator[Metric]:
     )
     yield gauge_by(
         "synod_peer_lag_slots",
-        "How far the peer is behind this node, by its last report.",
+        "How far the peer is behind this node, by its last report; 0 unless this node leads.",
         "peer",
         {name: peer.lag for name, peer in peers.items()},
     )

@@ -155,6 +155,25 @@ async def test_deferred_slots_are_no_lag(autojump_clock):
         assert (follower.status().lag, follower.alarms()) == (0, ())
 
 
+async def test_only_the_leader_reports_the_lag_of_peers(autojump_clock):
+    async with running(3) as cluster:
+        former = await cluster.leader()
+        await submit(former, put("key"))
+        await cluster.converge()
+        await cluster.kill(former.config.node)
+        leader = await cluster.leader()
+        for _ in range(20):
+            await submit(leader, put("key"))
+        await cluster.start(former.config.node)
+        await cluster.converge()
+        for node in cluster.nodes.values():
+            assert node is leader or [peer.lag for peer in node.status().peers] == [0, 0]
+        await trio.sleep(1)
+        await cluster.kill(former.config.node)
+        await submit(leader, put("key"))
+        assert {peer.node: peer.lag for peer in leader.status().peers}[former.config.node] == 1
+
+
 async def test_stopping_follower_folds_what_it_has_deferred(autojump_clock):
     async with running(3) as cluster:
         leader, follower = await leader_and_follower(cluster)

@@ -18,6 +18,7 @@ import pytest
 from prometheus_client import Metric
 
 from journal.status import ALARMS
+from synod import __version__
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.support.metrics import DEADLINE_S, ROOT, documented, families, fetch, full_name, value
@@ -80,6 +81,7 @@ def test_what_three_nodes_tell(served: list[dict[str, Metric]]) -> None:
     assert value(leader, "process_resident_memory_bytes") > 0
     for node in served:
         assert [sample.value for sample in node["synod_peer_connected"].samples] == [1, 1]
+        assert node["synod_node_info"].samples[0].labels["version"] == __version__
         assert {sample.labels["alarm"] for sample in node["synod_alarm"].samples} == set(ALARMS)
 
 
