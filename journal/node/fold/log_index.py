@@ -283,8 +283,10 @@ class LogIndex:
             return False
         last = min(summary.last, step.until)
         if places:
-            entries = self._entries_of(summary, step) if is_dense or self._entries.get(summary.first) else {}
-            step.work += len(places) * (1 if len(entries) >= len(places) else SEEK_WORK)
+            is_in_a_row = summary.needs_small_entries and (is_dense or self._entries.get(summary.first))
+            entries = self._entries_of(summary, step) if is_in_a_row else {}
+            seeks = summary.needs_small_entries and len(entries) < len(places)
+            step.work += len(places) * (SEEK_WORK if seeks else 1)
             last, step.bytes_left = read_rows(
                 summary, places, entries, self._long_slots, step.last, last, step.bytes_left, step.commits
             )

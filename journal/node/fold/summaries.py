@@ -16,6 +16,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
+from operator import itemgetter
 from typing import Any, Final, cast
 
 import msgpack
@@ -24,6 +25,7 @@ from journal.errors import RecordDamaged
 from journal.node.fold.watches import Ranges
 from journal.offers import UINT64_MAX
 from journal.space import Space
+from journal.space.passes import DELETED, INLINE, ROW, SMALL_ENTRY_BYTES
 from journal.storage.records import NUMBER, SUMMARY, family_end, number_key, verify_checksum
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
@@ -55,7 +57,9 @@ class Summary:
     overwritten: bytes | list[list[Any]]
     """The versions that puts superseded, by key. Three columns, packed until needed: key, end and head."""
     values: bytes
-    """Short values that the fold computed, or that are a small part of a long entry."""
+    """Short values that the fold computed, that are a small part of a long entry, or that follow one."""
+    needs_small_entries: bool
+    """False if ``values`` has all short values."""
     size: int
     """The memory that it may take."""
     gap_from: int = UINT64_MAX
@@ -79,6 +83,11 @@ def in_ranges(keys: Sequence[bytes], numbers: array[int], ranges: Ranges) -> lis
         selected += numbers[low : bisect_left(keys, end, low) if end else None]
     selected.sort()
     return selected
+
+
+def _needs_small_entries(rows: bytes) -> bool:
+    places = map(itemgetter(2, 3), ROW.iter_unpack(rows))
+    return any(start != DELETED and start < INLINE and size <= SMALL_ENTRY_BYTES for start, size in places)
 
 
 class Summaries:
@@ -120,6 +129,6 @@ class Summaries:
             return None
         size = len(payload) + KEY_BYTES * len(keys) + AUTHOR_BYTES * len(authors) + 2 * len(columns)
         tables = keys, array("Q", places), rows, authors, unplaced, columns, b"".join(values)
-        summary = Summary(first, last, first_slot, last_slot, *tables, size)
+        summary = Summary(first, last, first_slot, last_slot, *tables, _needs_small_entries(rows), size)
         self._cache.add(summary, size)
         return summary

@@ -51,6 +51,9 @@ SOUGHT_BYTES: Final = 16
 INLINE_BYTES_MAX, INLINE_DIVISOR = 2_048, 4
 """A summary holds a value up to this size if the entry lacks it, or if the entry is long and the value is at
 most 1/N of its bytes per change."""
+FOLLOWING_DIVISOR: Final = 16
+"""It also holds those of the entries that follow a long one, up to 1/N of its size. Where long entries recur,
+LevelDB puts short ones into their blocks, and a reader of the short ones would have to read the long ones."""
 MISSED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Limit on the bytes of an entry that are searched for values that it lacks."""
 STEP_SLOTS, STEP_PUTS, STEP_BYTES = 64, 128, 256 * 1024
@@ -67,11 +70,22 @@ def _is_too_large(outcome: bytes) -> bool:
     return len(outcome) > OUTCOME_BYTES_MAX
 
 
-def _value_places(entry: bytes, changes: list[Change], values: bytearray) -> list[tuple[int, int]] | None:
+def _inline_limit(entry_bytes: int, changes: int, allowance: int) -> tuple[int, int]:
+    """Return up to which size a summary holds the values that are in an entry, and the ``allowance`` of
+    entry bytes that is left for the following slots."""
+    if entry_bytes > LONG_BYTES:
+        return entry_bytes // (INLINE_DIVISOR * changes or 1), max(
+            allowance, entry_bytes // FOLLOWING_DIVISOR
+        )
+    return (entry_bytes, allowance - entry_bytes) if entry_bytes <= allowance else (-1, 0)
+
+
+def _value_places(
+    entry: bytes, changes: list[Change], inline_max: int, values: bytearray
+) -> list[tuple[int, int]] | None:
     """Return the start and size of each value, in ``entry`` or else appended to ``values``; None if the slot
     must be decoded."""
     places, position, missed_bytes, held = [], 0, 0, bytearray()
-    minor_max = len(entry) // (INLINE_DIVISOR * len(changes) or 1) if len(entry) > LONG_BYTES else -1
     for change in changes:
         key, value, _lease = change
         if type(change) is not Change:  # a row cannot say that the offer both put and deleted the key
@@ -84,7 +98,7 @@ def _value_places(entry: bytes, changes: list[Change], values: bytearray) -> lis
             position = start + len(value)
         elif (missed_bytes := missed_bytes + len(entry)) > MISSED_BYTES_MAX:
             return None
-        if len(value) <= INLINE_BYTES_MAX and (not is_found or len(value) <= minor_max):
+        if len(value) <= INLINE_BYTES_MAX and (not is_found or len(value) <= inline_max):
             start = INLINE + len(values) + len(held)
             held += value
         elif not is_found:
@@ -155,6 +169,7 @@ class Summarizer:
         self._log = log
         self._run: _Run | None = None
         self._credit = 0  # by how much the latest slots were smaller than ``SMALL_SLOT``
+        self._allowance = 0  # see ``_inline_limit``
         self._saved = 0  # the slot up to which no restart needs to look again
         if (raw := space.reader.get(SUMMARIZED)) is not None:
             with suppress(RecordDamaged):
@@ -225,7 +240,8 @@ class Summarizer:
             return size
         self._credit = size_max - max(after - before, len(changes))
         run = self._run = self._run or _Run(before + 1, slot)
-        run.add_rows(slot_commits, _value_places(entry, changes, run.values), len(changes))
+        inline_max, self._allowance = _inline_limit(len(entry), len(changes), self._allowance)
+        run.add_rows(slot_commits, _value_places(entry, changes, inline_max, run.values), len(changes))
         run.slots += 1
         run.last, run.last_slot, run.chain = after, slot, chain
         run.is_closed = run.slots >= RUN_SLOTS_MAX or run.text_bytes + len(run.values) >= RUN_TEXT_BYTES_MAX

@@ -158,7 +158,7 @@ def test_short_value_beside_a_long_one_is_served_without_its_entry(slots_read):
     journal.restart()
     watch = journal.watch([b"short"])
     watch_commits = journal.hub.take(watch, 1 << 18).commits
-    assert watch_commits == watch.interest.of(journal.commits) and slots_read == [1, 2]
+    assert watch_commits == watch.interest.of(journal.commits) and not slots_read
 
 
 def test_crowd_reads_short_entries_in_a_row_past_a_rare_long_one(slots_read):
@@ -168,6 +168,21 @@ def test_crowd_reads_short_entries_in_a_row_past_a_rare_long_one(slots_read):
     journal.restart()
     journal.catch_up([journal.watch([b"own"]) for _ in range(3)])
     assert slots_read == list(range(1, RUN + 1))
+
+
+@pytest.mark.parametrize(("long_bytes", "is_log_read"), [(200_000, False), (20_000, True)])
+def test_short_values_between_long_entries_are_in_the_summary_if_they_are_a_small_part(
+    slots_read, long_bytes, is_log_read
+):
+    journal = Journal(summarizes=True)
+    for slot in range(2 * RUN):
+        put = Put(b"own", b"%0100d" % slot) if slot % 15 else Put(b"long", bytes(long_bytes))
+        journal.offer(Offer((put,)))
+    journal.restart()
+    for watch in [journal.watch([b"own"]) for _ in range(3)]:
+        assert journal.hub.take(watch, 1 << 18).commits == watch.interest.of(journal.commits)
+    assert slots_read == (list(range(1, 2 * RUN + 1)) if is_log_read else [])
+    assert len(journal.hub.summaries.reaching(1).values) <= 3 * long_bytes // summarizer.FOLLOWING_DIVISOR
 
 
 def test_step_ends_after_the_summary_whose_long_entries_it_skipped(monkeypatch):
@@ -213,7 +228,7 @@ def test_crowd_does_not_read_large_entries_in_a_row(slots_read):
         journal.offer(Offer((Put(b"%d" % (slot % 10), bytes(30_000)),)))
     journal.restart()
     journal.catch_up([journal.watch([b"1"]) for _ in range(4)])
-    assert set(slots_read) == {1, 2, 12, 22, 32}
+    assert set(slots_read) == {2, 12, 22, 32}
 
 
 @pytest.mark.parametrize("last", [(), (Put(b"gone", b""), Delete(b"gone"))])
