@@ -111,6 +111,8 @@ class Slots:
         """The slot less the revision, in the last search among the slots that are not indexed in memory."""
         self._summaries_swept = 0
         """The sweep goes on with the summaries that end after this revision. Earlier releases delete none."""
+        self._sweeping_to: tuple[Slot, Revision] | None = None
+        """``first`` and ``base`` when the current sweep began."""
         self._space = space
         self._trim_before: tuple[Revision, Slot] | None = None
 
@@ -243,17 +245,19 @@ class Slots:
         return [*removed, trimmed_write(Slot(last - 1))]
 
     def _sweep_summaries(self, records_max: int) -> list[Write]:
-        if self._space.reader.get(number_key(OUTCOME, self.first - 1)) is not None:
+        first, base = self._sweeping_to = self._sweeping_to or (self.first, self.base)
+        if self._space.reader.get(number_key(OUTCOME, first - 1)) is not None:
             return []  # the trimming is not stored yet, so a summary that was queued before it may not be
         start = number_key(SUMMARY, self._summaries_swept + 1)
         stored = islice(self._space.reader.iterate(start, family_end(SUMMARY)), records_max)
         # A summary's payload begins with its first revision.
         trimmed = takewhile(
-            lambda record: min(number_of(record[0]), number_at(record[1], CHECKSUM_BYTES, 8)) <= self.base,
-            stored,
+            lambda record: min(number_of(record[0]), number_at(record[1], CHECKSUM_BYTES, 8)) <= base, stored
         )
         keys = [key for key, _raw in trimmed]
-        self._summaries_swept = min(number_of(keys[-1]), self.base) if len(keys) == records_max else self.base
+        self._summaries_swept = min(number_of(keys[-1]), base) if len(keys) == records_max else base
+        if self._summaries_swept == base:
+            self._sweeping_to = None
         return [(key, None) for key in keys]
 
     @property

@@ -59,7 +59,7 @@ class Summary:
     values: bytes
     """Short values that the fold computed, that are a small part of a long entry, or that follow one."""
     needs_small_entries: bool
-    """False if ``values`` has all short values."""
+    """False if each value is in ``values``, or is over ``SMALL_ENTRY_BYTES``."""
     size: int
     """The memory that it may take."""
     gap_from: int = UINT64_MAX

@@ -40,11 +40,15 @@ class _Part(NamedTuple):
 
 @dataclass(slots=True)
 class _Failure:
-    """A read of the revisions ``first`` to ``last`` that exceeded its limit of ``bytes_each`` a revision."""
+    """A read of the revisions ``first`` to ``last`` that exceeded ``bytes_max``."""
 
     first: int
     last: int
-    bytes_each: float
+    bytes_max: int
+
+    def rules_out(self, revisions: int, bytes_max: int) -> bool:
+        """Return whether an overlapping read has less than twice the limit, in all and for each revision."""
+        return bytes_max < 2 * self.bytes_max * min(1, revisions / (self.last + 1 - self.first))
 
 
 class SharedHeads:
@@ -87,16 +91,15 @@ class SharedHeads:
         return heads
 
     def _read(self, first: int, last: int, bytes_max: int) -> _Part | None:
-        bytes_each = bytes_max / (last + 1 - first)
         failure = self._failures.covering(first) or self._failures.covering(last)
-        if failure is not None and bytes_each < 2 * failure.bytes_each:
+        if failure is not None and failure.rules_out(last + 1 - first, bytes_max):
             return None
         if (heads := self._space.versions.superseded_between(first, last, bytes_max)) is None:
             self._work += PAUSE_WORK
             if failure is not None and failure.first == first:
-                failure.last, failure.bytes_each = last, bytes_each
+                failure.last, failure.bytes_max = last, bytes_max
             else:
-                self._failures.add(_Failure(first, last, bytes_each), 1)
+                self._failures.add(_Failure(first, last, bytes_max), 1)
             return None
         self._work += READ_WORK + len(heads)
         size = PART_BYTES + sum([len(key) + CACHED_VERSION_BYTES for key, _end in heads])

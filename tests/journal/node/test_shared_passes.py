@@ -633,6 +633,22 @@ def test_slots_that_are_too_large_to_share_are_tried_once_each_and_again_by_a_wi
     assert len(read_shared(shared, journal.commits[20:40], span, 10_000)) == 20
 
 
+def test_failed_read_rules_out_one_that_ends_in_it_but_not_one_with_twice_the_limit(monkeypatch):
+    monkeypatch.setattr(shared_heads, "READ_BYTES_MIN", 0)
+    journal, span = restarted(30, lambda _slot: [b"key"]), (b"k", b"l")
+    versions, shared = journal.space.versions, shared_heads.SharedHeads(journal.space)
+    monkeypatch.setattr(versions, "superseded_between", between := Mock(return_value=None))
+    for first, bytes_max, reads in [(29, 1_000, 1), (0, 1_500, 1), (0, 2_010, 2)]:
+        read_shared(shared, journal.commits[first:], span, bytes_max)
+        assert between.call_count == reads
+
+
+def test_many_reads_that_decode_little_pause_too():
+    journal = restarted(100, lambda slot: [b"%d" % slot])
+    shared = shared_heads.SharedHeads(journal.space)
+    assert sum(len([*shared.superseded_in([commit], (b"0", b"a"), 1)]) for commit in journal.commits) == 2
+
+
 def test_versions_are_shared_as_soon_as_they_are_flushed():
     journal = Journal()
     for _ in range(3):

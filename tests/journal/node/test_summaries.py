@@ -185,6 +185,17 @@ def test_short_values_between_long_entries_are_in_the_summary_if_they_are_a_smal
     assert len(journal.hub.summaries.reaching(1).values) <= 3 * long_bytes // summarizer.FOLLOWING_DIVISOR
 
 
+def test_values_in_summaries_and_deletions_cost_a_step_no_seek(monkeypatch, slots_read):
+    monkeypatch.setattr(log_index, "STEP_WORK_MAX", 200)
+    journal = Journal(summarizes=True)
+    journal.offer(Offer((Put(b"long", bytes(200_000)),)))
+    journal.offer(Offer((Put(b"long", bytes(20_000)),)))  # which does not lower the allowance
+    for slot in range(2 * RUN - 2):
+        journal.offer(Offer((Delete(b"own") if slot % 2 else Put(b"own", b"value"),)))
+    journal.restart()
+    assert journal.hub.take(journal.watch([b"own"]), 1 << 18).last == 2 * RUN and not slots_read
+
+
 def test_step_ends_after_the_summary_whose_long_entries_it_skipped(monkeypatch):
     monkeypatch.setattr(log_index, "STEP_WORK_MAX", 500)
     journal = Journal(summarizes=True)
@@ -426,6 +437,18 @@ def test_summary_that_is_still_being_written_when_its_slots_are_trimmed_is_delet
     world.trim_step(1_000)
     world.flush()
     assert not stored(world.storage)
+
+
+def test_summaries_are_deleted_while_the_trimming_goes_on_ahead_of_storage():
+    journal = quiet()
+    world = journal.world
+    world.compact(200)
+    world.compact_all(50)
+    world.flush()
+    for _ in range(30):
+        world.trim_step(5)
+        world.flush(len(world.pending) - 1)
+    assert 100 < journal.space.slots.base < 160 and stored(world.storage)[0] > 80
 
 
 def test_value_in_a_summary_is_deleted_with_its_slot():
