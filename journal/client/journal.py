@@ -117,8 +117,8 @@ class Journal:
 
         Raises ``OfferRejected`` with the receipt; ``OfferUnknown`` if no verdict arrived in time, so
         that it may be committed; ``Unavailable`` or ``Overloaded`` if it was not submitted and never
-        will be; ``OfferInvalid`` if it is malformed. If the caller is cancelled, the offer
-        may still be committed.
+        will be; ``OfferInvalid`` if it is malformed, or exceeds ``offer_operations_max`` or
+        ``offer_bytes_max``. If the caller is cancelled, the offer may still be committed.
         """
         return revision_of(await self._submitter.offer(offer, self._timeout(timeout_s)))
 
