@@ -52,8 +52,9 @@ INLINE_BYTES_MAX, INLINE_DIVISOR = 2_048, 4
 """A summary holds a value up to this size if the entry lacks it, or if the entry is long and the value is at
 most 1/N of its bytes per change."""
 FOLLOWING_DIVISOR: Final = 16
-"""A summary holds the short values of the entries that follow a long one, up to 1/N of its size. Where long
-entries recur, LevelDB puts small ones into their blocks, and reading those would read the long ones too."""
+"""A summary holds the short values of the entries after a long entry, until those total 1/N of its size.
+Where long entries recur, LevelDB puts small ones into their blocks, so reading those reads the long ones too.
+"""
 MISSED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Limit on the bytes of an entry that are searched for values that it lacks."""
 STEP_SLOTS, STEP_PUTS, STEP_BYTES = 64, 128, 256 * 1024

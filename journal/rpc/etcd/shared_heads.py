@@ -39,23 +39,30 @@ class _Part(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Failure:
-    """A read of the revisions ``first`` to ``last`` that exceeded ``bytes_max``."""
+class _Failures:
+    """The reads from revision ``first`` that exceeded their limit. The widest went up to ``last``."""
 
     first: int
     last: int
-    bytes_max: int
+    reads: list[tuple[int, int]]
+    """The last revision and the limit of each. All are kept, or narrow and wide reads would take turns."""
 
-    def rules_out(self, revisions: int, bytes_max: int) -> bool:
-        """Return whether an overlapping read has less than twice the limit, in all and for each revision."""
-        return bytes_max < 2 * self.bytes_max * min(1, revisions / (self.last + 1 - self.first))
+    def rule_out(self, first: int, last: int, bytes_max: int) -> bool:
+        """Return whether to skip a read.
+
+        It needs twice the limit, in total or per revision, of each failed read that it overlaps.
+        """
+        return any(
+            first <= end and bytes_max < 2 * limit * min(1, (last + 1 - first) / (end + 1 - self.first))
+            for end, limit in self.reads
+        )
 
 
 class SharedHeads:
     def __init__(self, space: Space) -> None:
         self._space = space
         self._parts: SpanCache[_Part] = SpanCache(CACHE_BYTES_MAX)
-        self._failures: SpanCache[_Failure] = SpanCache(FAILURES_MAX)
+        self._failures: SpanCache[_Failures] = SpanCache(FAILURES_MAX)
         """Kept so that the rest of a crowd does not read as much in vain."""
         self._work = 0  # since the last pause
 
@@ -91,15 +98,15 @@ class SharedHeads:
         return heads
 
     def _read(self, first: int, last: int, bytes_max: int) -> _Part | None:
-        failure = self._failures.covering(first) or self._failures.covering(last)
-        if failure is not None and failure.rules_out(last + 1 - first, bytes_max):
+        failures = self._failures.covering(first) or self._failures.covering(last)
+        if failures is not None and failures.rule_out(first, last, bytes_max):
             return None
         if (heads := self._space.versions.superseded_between(first, last, bytes_max)) is None:
             self._work += PAUSE_WORK
-            if failure is not None and failure.first == first:
-                failure.last, failure.bytes_max = last, bytes_max
-            else:
-                self._failures.add(_Failure(first, last, bytes_max), 1)
+            if failures is None or failures.first != first:
+                self._failures.add(failures := _Failures(first, last, []), 1)
+            failures.last = max(failures.last, last)
+            failures.reads.append((last, bytes_max))
             return None
         self._work += READ_WORK + len(heads)
         size = PART_BYTES + sum([len(key) + CACHED_VERSION_BYTES for key, _end in heads])

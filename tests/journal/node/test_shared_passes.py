@@ -643,6 +643,31 @@ def test_failed_read_rules_out_one_that_ends_in_it_but_not_one_with_twice_the_li
         assert between.call_count == reads
 
 
+@pytest.mark.parametrize(
+    "reads",
+    [
+        pytest.param([(0, 30, 1_000, True), (0, 10, 1_000, True), (0, 9, 1_000, False)], id="narrower"),
+        pytest.param(
+            [(0, 1, 1_000, True), (0, 30, 3_000, True), (0, 1, 1_000, False), (0, 30, 3_000, False)],
+            id="narrow and wide in turns",
+        ),
+        pytest.param(
+            [(0, 30, 3_000, True), (0, 1, 1_000, True), (10, 30, 2_000, False), (5, 6, 1_000, True)],
+            id="only the wide one overlaps",
+        ),
+        pytest.param([(0, 1, 1_000, True), (0, 30, 3_000, True), (10, 20, 1_000, False)], id="widened"),
+    ],
+)
+def test_read_is_tried_only_with_twice_the_limit_of_each_failed_one_that_it_overlaps(monkeypatch, reads):
+    monkeypatch.setattr(shared_heads, "READ_BYTES_MIN", 0)
+    journal = restarted(30, lambda _slot: [b"key"])
+    shared = shared_heads.SharedHeads(journal.space)
+    for start, end, bytes_max, is_tried in reads:
+        monkeypatch.setattr(journal.space.versions, "superseded_between", between := Mock(return_value=None))
+        read_shared(shared, journal.commits[start:end], (b"k", b"l"), bytes_max)
+        assert between.called == is_tried, (start, end)
+
+
 def test_many_reads_that_decode_little_pause_too():
     journal = restarted(100, lambda slot: [b"%d" % slot])
     shared = shared_heads.SharedHeads(journal.space)

@@ -439,6 +439,24 @@ def test_summary_that_is_still_being_written_when_its_slots_are_trimmed_is_delet
     assert not stored(world.storage)
 
 
+def test_summary_that_is_queued_after_a_sweep_began_is_left_to_the_next_sweep():
+    journal, key = quiet(80), number_key(SUMMARY, 80)
+    world = journal.world
+    world.compact(80)
+    world.compact_all(50)
+    world.flush()
+    summary = world.storage.get(key)
+    world.storage.write_now([(key, None)], sync=True)
+    world.trim_step(5)
+    world.pending.append((journal.space.applied, [(key, summary)]))
+    world.trim_step(1_000)  # begins a sweep, which waits for the first step to be stored
+    world.flush(1)
+    for _ in range(5):
+        world.trim_step(1_000)
+        world.flush()
+    assert journal.space.slots.base > 41 and not stored(world.storage)
+
+
 def test_summaries_are_deleted_while_the_trimming_goes_on_ahead_of_storage():
     journal = quiet()
     world = journal.world
