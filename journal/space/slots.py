@@ -112,7 +112,7 @@ class Slots:
         self._summaries_swept = 0
         """The sweep goes on with the summaries that end after this revision. Earlier releases delete none."""
         self._sweeping_to: tuple[Slot, Revision] | None = None
-        """``first`` and ``base`` when the current sweep began: storage may never catch up with later ones."""
+        """``first`` and ``base`` when the sweep began: storage may never catch up with the current ones."""
         self._space = space
         self._trim_before: tuple[Revision, Slot] | None = None
 

@@ -52,7 +52,7 @@ INLINE_BYTES_MAX, INLINE_DIVISOR = 2_048, 4
 """A summary holds a value up to this size if the entry lacks it, or if the entry is long and the value is at
 most 1/N of its bytes per change."""
 FOLLOWING_DIVISOR: Final = 16
-"""A summary holds the short values of the entries after a long entry, until those total 1/N of its size.
+"""A summary holds the short values after a long entry, until their entries total 1/N of its size.
 Where long entries recur, LevelDB puts small ones into their blocks, so reading those reads the long ones too.
 """
 MISSED_BYTES_MAX: Final = 4 * 1024 * 1024

@@ -45,12 +45,12 @@ class _Failures:
     first: int
     last: int
     reads: list[tuple[int, int]]
-    """The last revision and the limit of each. All are kept, or narrow and wide reads would take turns."""
+    """The last revision and the limit of each. With only the latest, narrow and wide reads would repeat."""
 
     def rule_out(self, first: int, last: int, bytes_max: int) -> bool:
         """Return whether to skip a read.
 
-        It needs twice the limit, in total or per revision, of each failed read that it overlaps.
+        A read is tried if it has twice the limit, in total or per revision, of each of these it overlaps.
         """
         return any(
             first <= end and bytes_max < 2 * limit * min(1, (last + 1 - first) / (end + 1 - self.first))

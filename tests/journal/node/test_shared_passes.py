@@ -658,7 +658,7 @@ def test_failed_read_rules_out_one_that_ends_in_it_but_not_one_with_twice_the_li
         pytest.param([(0, 1, 1_000, True), (0, 30, 3_000, True), (10, 20, 1_000, False)], id="widened"),
     ],
 )
-def test_read_is_tried_only_with_twice_the_limit_of_each_failed_one_that_it_overlaps(monkeypatch, reads):
+def test_each_failed_read_from_one_start_rules_out_overlapping_ones_below_twice_its_limit(monkeypatch, reads):
     monkeypatch.setattr(shared_heads, "READ_BYTES_MIN", 0)
     journal = restarted(30, lambda _slot: [b"key"])
     shared = shared_heads.SharedHeads(journal.space)
