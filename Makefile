@@ -58,7 +58,7 @@ $(STAMP): $(RUNTIME)
 	@touch $@
 
 setup-tests: ## Install what test-system needs: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
-	@sh scripts/setup-tests $(RUNTIME)
+	@sh scripts/setup-tests
 
 .PHONY: dist
 dist: $(STAMP) ## Build the wheel and dist/synod-….run, which installs it on a machine without a network
@@ -136,7 +136,7 @@ test-providers: needs-root $(STAMP) ## Start FARGATE tasks on machines made of n
 
 .PHONY: test-hosts
 test-hosts: needs-root ## Run the tests of whole machines, which are too slow for CI, as root; SYSTEMD=unstable
-	@sh scripts/setup-tests $(RUNTIME) hosts
+	@sh scripts/setup-tests hosts
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@$(BIN)/python -m tests.hosts.debian.images
 	@$(BIN)/python -m tests.hosts.pythons
@@ -144,7 +144,7 @@ test-hosts: needs-root ## Run the tests of whole machines, which are too slow fo
 	@sh tests/worker $(BIN)/python -m pytest -v -o testpaths=tests/hosts $(ARGS)
 
 conformance: needs-root ## Run third-party clients against Synod, as root; writes the table in docs/guides/integrations.md
-	@sh scripts/setup-tests $(RUNTIME) conformance
+	@sh scripts/setup-tests conformance
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance
 	@sh tests/worker $(BIN)/python -m pytest -q -p tests.conformance.clients -m client tests/conformance tests/api \
