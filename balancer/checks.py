@@ -46,7 +46,7 @@ async def check(group: TargetGroup, address: Address, gateway: str = "") -> str:
                     return ""
                 ask = _ask_http2 if group.uses_http2 else _ask_http1
                 return await ask(group, _secured(group, stream), endpoint_of(host, port))
-    except (OSError, trio.BrokenResourceError):
+    except OSError, trio.BrokenResourceError:
         return "L4CON"
     return TIMED_OUT
 
@@ -131,7 +131,7 @@ class Http2Response:
             payload, self._unread = self._unread[frames.HEADER_BYTES : end], self._unread[end:]
             try:
                 replies += self._take(kind, flags, payload)
-            except (frames.Http2Error, HPACKError):
+            except frames.Http2Error, HPACKError:
                 self._is_over, self._block = True, b""
         return replies
 

@@ -66,7 +66,7 @@ def version_of(program: str) -> tuple[int, ...]:
     """Return HAProxy's major and minor version; nothing if it does not say."""
     try:
         return _version_of(program, Path(program).stat().st_ctime_ns)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ()
 
 

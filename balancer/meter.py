@@ -131,7 +131,7 @@ class Meter:
             info = await worker.session.ask("show info")
             counts = counts_in(await worker.session.ask("show stat"))
             timed = latencies_in(await worker.session.ask(f"show events {RING}"), worker.last_line)
-        except (HaproxyError, ValueError, IndexError, StopIteration):
+        except HaproxyError, ValueError, IndexError, StopIteration:
             self._known[name] = worker.counted, worker.last_line
         else:
             more = {group: it.since(worker.counted.get(group, Counts())) for group, it in counts.items()}
@@ -163,5 +163,5 @@ class Meter:
                 name: ({group: Counts(*map(int, it)) for group, it in counted.items()}, str(line))
                 for name, (counted, line) in workers.items()
             }, int(sampled_at)
-        except (OSError, ValueError, TypeError, AttributeError, OverflowError):
+        except OSError, ValueError, TypeError, AttributeError, OverflowError:
             return {}, 0

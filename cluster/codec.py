@@ -124,7 +124,7 @@ def wire_name(name: str) -> str:
     return first + "".join(part.title() for part in rest)
 
 
-def _per_class(function: Callable[[type[Record]], T]) -> Callable[[type[Record]], T]:
+def _per_class[T](function: Callable[[type[Record]], T]) -> Callable[[type[Record]], T]:
     """``cache``, with a signature: mypy does not see that a dataclass's class is hashable."""
     return typing.cast(Callable[[type[Record]], T], cache(function))
 

@@ -224,6 +224,6 @@ def _peek(value: bytes) -> dict[str, Any]:
     """Return a record's fields without checking them, which takes a tenth of the time."""
     try:
         fields = msgpack.unpackb(value)
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         return {}
     return fields if isinstance(fields, dict) else {}

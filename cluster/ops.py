@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 
 from cluster import keys, offers
+from cluster.codec import Record
 from cluster.containers.sandbox import sandboxed
 from cluster.feed import Feed
 from cluster.kinds import Kind
@@ -29,7 +30,7 @@ from cluster.records.instances import MACHINE_NAME_ATTRIBUTE
 from cluster.records.transitions import INSTANCE, check
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.status.health import Health, State, task_health, tasks_health
-from cluster.update import R, Table, change, transact
+from cluster.update import Table, change, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.offers import Offer
@@ -330,7 +331,7 @@ async def set_instance_status(
     return await _updated(journal, instances, instance, decide, f"instance {instance}: {status}")
 
 
-async def _updated(
+async def _updated[R: Record](
     journal: Journal, table: Table[R], name: str, decide: Callable[[R | None], R], label: str
 ) -> Revision | None:
     """Update a record; return the revision of the commit, or None if nothing changed."""

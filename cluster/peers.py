@@ -184,6 +184,6 @@ def has_route(endpoints: Sequence[str]) -> bool:
     """Say whether this machine has a route to any of the endpoints."""
     try:
         address_towards(endpoints)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True

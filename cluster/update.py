@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Collection
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from cluster.codec import Record, RecordInvalid
 from cluster.offers.common import label_of
@@ -24,7 +24,7 @@ from journal.types import Revision
 from journal.util.lazy import dataclass
 
 T = TypeVar("T")
-R = TypeVar("R", bound=Record)
+R = TypeVar("R", bound=Record)  # released programs may import it
 S_co = TypeVar("S_co", covariant=True)
 
 Decide = Callable[[S_co], tuple[Offer | None, T] | Awaitable[tuple[Offer | None, T]]]
@@ -55,7 +55,7 @@ class Replicated(Protocol[S_co]):
     async def reached(self, revision: int) -> object: ...
 
 
-async def change(
+async def change[S_co, T](
     journal: Journal,
     feed: Replicated[S_co],
     decide: Decide[S_co, T],
@@ -83,7 +83,7 @@ async def change(
     raise Contended(f"gave up after {ATTEMPTS_MAX} attempts that conflicted with other writers")
 
 
-async def transact(
+async def transact[T](
     source: Journal | Transaction, function: Callable[[Transaction], Awaitable[T]], label: str = ""
 ) -> T:
     """Run ``function`` in a new transaction, or in the given one. Errors as ``change``."""
@@ -98,7 +98,7 @@ async def transact(
 
 
 @dataclass(frozen=True, slots=True)
-class Table(Generic[R]):
+class Table[R: Record]:
     """Records of one class, by name.
 
     One that cannot be decoded keeps its name: reading or updating it raises ``SetAside``, a listing leaves
@@ -198,7 +198,7 @@ class Table(Generic[R]):
             return self.unreadable
 
 
-async def resolved(value: T | Awaitable[T]) -> T:
+async def resolved[T](value: T | Awaitable[T]) -> T:
     """Return what a function returned that may or may not be async."""
     return await value if inspect.isawaitable(value) else value
 

@@ -17,13 +17,12 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
 from journal.client.facade import Awaiting, Facade, ReplicaFacade, TailFacade
 from journal.client.journal import DEFAULT, Timeout
 from journal.client.portal import Block, Inbox, Portal, Settings
-from journal.client.tails import E
 from journal.connection import LINEARIZABLE, Consistency, ScanReply, TailMessage
 
 if TYPE_CHECKING:
@@ -33,8 +32,6 @@ if TYPE_CHECKING:
     from journal.versions import Record
 
 __all__ = ["AsyncJournal", "AsyncLease", "AsyncReplica", "AsyncTail", "connect"]
-
-T = TypeVar("T")
 
 
 def _in_this_loop(function: Callable[..., object]) -> Callable[..., None]:
@@ -86,12 +83,12 @@ class AsyncJournal(Facade, Awaiting):
             if kind is None:  # otherwise the block's own exception takes precedence
                 raise
 
-    async def call(self, function: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
+    async def call[T](self, function: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
         """Run ``function(journal, ...)``, which is written for the trio client, in the client's thread."""
         return await self._portal.call(function, *args, **kwargs)
 
     @asynccontextmanager
-    async def hold(
+    async def hold[T](
         self, manager: Callable[..., AbstractAsyncContextManager[T]], *args: Any, **kwargs: Any
     ) -> AsyncIterator[T]:
         """Enter ``manager(journal, ...)``, a context manager of the trio client, for an ``async with`` block.
@@ -118,7 +115,7 @@ class AsyncJournal(Facade, Awaiting):
             interruption.end()
             await block.leave(None)
 
-    async def transact(
+    async def transact[T](
         self,
         function: Callable[[Transaction], Awaitable[T]],
         *,
@@ -140,7 +137,7 @@ class AsyncJournal(Facade, Awaiting):
     ) -> AsyncIterator[ScanReply]:
         return self._pages(start, end, at=at, consistency=consistency, limit=limit, timeout_s=timeout_s)
 
-    async def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> AsyncGenerator[SnapshotPart, None]:
+    async def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> AsyncGenerator[SnapshotPart]:
         after, part = self._snapshot(timeout_s), None
         while part := await after(part):
             yield part
@@ -222,7 +219,7 @@ class _Interruption:
         return task is not None and self._has_cancelled and task.uncancel() <= self._cancelling
 
 
-class AsyncTail(TailFacade[E], Awaiting):
+class AsyncTail[E: TailMessage | SnapshotPage](TailFacade[E], Awaiting):
     """``Tail`` under asyncio. A wait that is cancelled, as by a timeout, loses no message."""
 
     def __aiter__(self) -> AsyncTail[E]:

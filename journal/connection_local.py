@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -27,10 +27,10 @@ from journal.types import NodeId, Revision, Slot
 if TYPE_CHECKING:
     from journal.security.vault import Vault
 
-T = TypeVar("T")
+T = TypeVar("T")  # released programs may import it
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """Awaits the callback of a node method. The caller may be cancelled before the callback runs."""
 
     __slots__ = ("_result", "_task")
@@ -168,7 +168,7 @@ class LocalConnection:
 
     async def _messages(
         self, node: Node, after: Revision, key_filter: Interest, progress_interval_s: float, is_quiet: bool
-    ) -> AsyncGenerator[TailMessage, None]:
+    ) -> AsyncGenerator[TailMessage]:
         bytes_max = node.config.limits.tail_message_bytes_max
         sent, progress_at = after, trio.current_time()
         while True:

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from journal.connection import LINEARIZABLE, LOCAL, OUT_OF_REACH_S, Consistency, GetReply, Level, NotSent
 from journal.errors import JournalError, NotLeader, Overloaded, SpaceFull, Unavailable, WrongCluster
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from journal.security.credentials import Credentials
     from journal.status import NodeStatus
 
-T = TypeVar("T")
 
 CLIENT_ID_BYTES = 16
 ATTEMPT_TIMEOUT_S = 3.0
@@ -151,7 +150,7 @@ class Once:
                 if result.HasField("error"):
                     raise unpack_error(result.error)
                 [verdict] = unpack_verdicts(result.packed)
-            except (NotLeader, NotSent, Overloaded, SpaceFull, WrongCluster):
+            except NotLeader, NotSent, Overloaded, SpaceFull, WrongCluster:
                 raise  # this attempt had no effect
             except Unavailable:
                 may_be_applied = True
@@ -201,7 +200,7 @@ class _Attempts:
         now = time.monotonic()
         return endpoint in self._endpoints and now - self._failing_since.get(endpoint, now) < OUT_OF_REACH_S
 
-    def first_response(self, call: Callable[[str, float], T]) -> T:
+    def first_response[T](self, call: Callable[[str, float], T]) -> T:
         """Try ``call(endpoint, timeout_s)`` on one node after another, and return the first result.
 
         Raises ``Unavailable`` at the deadline. Errors that every node would return are raised immediately.

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from journal.snapshots.serve import SnapshotPart
     from journal.versions import Record
 
-T = TypeVar("T")
+T = TypeVar("T")  # released programs may import it
 
 
 class _BlockingPortal(Portal):
@@ -67,12 +67,12 @@ class SyncJournal(Facade, Blocking):
             if kind is None:  # otherwise the block's own exception takes precedence
                 raise
 
-    def call(self, function: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
+    def call[T](self, function: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
         """Run ``function(journal, ...)``, which is written for the trio client, and wait for it."""
         return finish(self._portal.call(function, *args, **kwargs))
 
     @contextmanager
-    def hold(
+    def hold[T](
         self, manager: Callable[..., AbstractAsyncContextManager[T]], *args: Any, **kwargs: Any
     ) -> Iterator[T]:
         """Enter ``manager(journal, ...)``, a context manager of the trio client, for a ``with`` block.
@@ -93,7 +93,7 @@ class SyncJournal(Facade, Blocking):
         else:
             finish(block.leave(None))
 
-    def transact(
+    def transact[T](
         self, function: Callable[[SyncTransaction], T], *, label: str = "", timeout_s: Timeout = DEFAULT
     ) -> T:
         """Like ``Journal.transact``; ``function`` runs in the calling thread, possibly several times."""
@@ -122,7 +122,7 @@ class SyncJournal(Facade, Blocking):
 
         return iter(next_page, None)  # unlike a generator, this can continue after an error
 
-    def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> Generator[SnapshotPart, None, None]:
+    def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> Generator[SnapshotPart]:
         after, part = self._snapshot(timeout_s), None
         while part := finish(after(part)):
             yield part

@@ -259,7 +259,7 @@ class Scheduler:
         code = StopCode.SERVICE_SCHEDULER_INITIATED
         try:
             revision = await stop_task(self.journal, view, now=self._wall(), reason=reason, code=code)
-        except (ClusterError, JournalError):
+        except ClusterError, JournalError:
             self._wake_soon()
             return
         await self._feed.reached(revision or 0)

@@ -87,7 +87,7 @@ def forbidden_imports(root: Path, files: list[Path]) -> Iterator[str]:
     """Yield, for each file that imports something forbidden, the shortest chain of imports to it."""
     packages, contracts = read_contracts(root)
     graph = grimp.build_graph(*packages, include_external_packages=True, cache_dir=None)
-    for allowed in contracts["pure"]["ignore_imports"]:
+    for allowed in contracts["pure"]["ignored_imports"]:
         importer, imported = allowed.split(" -> ")
         graph.remove_import(importer=importer, imported=imported)
     names = contracts["pure"]["forbidden_modules"]

@@ -67,7 +67,7 @@ class Orders:
                 self._must_clean = trio.Event()
                 try:
                     is_any_left = await staging.remove_unused(self._keeper, self._working)
-                except (VolumeError, OSError):
+                except VolumeError, OSError:
                     self._must_clean.set()
                     raise
 

@@ -20,7 +20,7 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 from urllib.parse import quote
 
 import psutil
@@ -30,8 +30,6 @@ from agent.volumes.archive import piped
 from agent.volumes.store import Export, Receive, Send, VolumeError
 from cluster.records.backups import SNAPSHOT_ID, BackupPlan, Snapshot
 from journal.util.lazy import dataclass
-
-T = TypeVar("T")
 
 INSTALL = "sudo apt-get install restic"
 STALL_S, STALL_LOOKS = 120.0, 12
@@ -98,7 +96,7 @@ def variables_of(text: str, name: str) -> dict[str, str]:
         text = json.dumps({PASSWORD: text.strip()})  # as restic reads a password's file
     try:
         given = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise VolumeError(f"the secret {name} begins with a brace, and is not valid JSON") from None
     if isinstance(key := given.get(GOOGLE_KEY), dict) and key.get("type") == "service_account":
         given[GOOGLE_KEY] = json.dumps(key)
@@ -142,7 +140,7 @@ class _Call:
             except BrokenPipeError:
                 raise trio.BrokenResourceError from None
 
-    async def unless_stalled(self, wait: Callable[[], Awaitable[T]]) -> T:
+    async def unless_stalled[T](self, wait: Callable[[], Awaitable[T]]) -> T:
         """Wait for restic while it makes progress. ``wait`` must be safe to cancel and repeat.
 
         It transfers five packs of 16 MiB at once, and on a slow link leaves its pipes alone for minutes.
@@ -203,7 +201,7 @@ class Restic:
         output = await self._output("snapshots", *self._listing)
         try:
             return dict(sorted(map(_parsed, json.loads(output) or ()), key=lambda pair: pair[0].sort_key))
-        except (ValueError, KeyError, TypeError, AttributeError):
+        except ValueError, KeyError, TypeError, AttributeError:
             raise VolumeError("restic's list of snapshots cannot be read") from None
 
     async def with_sizes(self, snapshots: Collection[Snapshot]) -> list[Snapshot]:

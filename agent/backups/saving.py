@@ -12,7 +12,6 @@ from datetime import UTC
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import TypeVar
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import trio
@@ -29,8 +28,6 @@ from cluster.records.backups import RepositoryCheck, Snapshot, Step
 from cluster.storage import repository_checks
 from cluster.storage.snapshots import expired, next_baseline, next_position
 from journal.errors import JournalError
-
-T = TypeVar("T")
 
 LOCKED_PAUSE_S, LOCKED_PAUSE_S_MAX = 5.0, 30.0
 LOCKED_TRIES_MIN = 3
@@ -142,12 +139,12 @@ class Backup(Work):
     async def _prune(self, earlier: list[Snapshot], saved: Snapshot, wait_until: float) -> None:
         try:
             zone = ZoneInfo(self._plan.timezone) if any(self._plan.kept_periods) else UTC
-        except (ZoneInfoNotFoundError, ValueError):
+        except ZoneInfoNotFoundError, ValueError:
             raise VolumeError(f"this machine does not know the time zone {self._plan.timezone}") from None
         if old := expired(earlier, saved, self._plan, zone):
             await self._when_unlocked(partial(self._restic.forget, old), wait_until)
 
-    async def _when_unlocked(self, call: Callable[[], Awaitable[T]], wait_until: float) -> T:
+    async def _when_unlocked[T](self, call: Callable[[], Awaitable[T]], wait_until: float) -> T:
         """Two that take a lock at once both give it up, so the pauses are random."""
         tries = 1
         while tries < LOCKED_TRIES_MIN or trio.current_time() < wait_until:

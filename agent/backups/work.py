@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -29,8 +29,6 @@ from cluster.storage.volumes import SHOWN
 from journal.client import Journal, OfferUnknown
 from journal.errors import Overloaded, Unavailable
 from journal.util.lazy import dataclass
-
-T = TypeVar("T")
 
 CLEARED_S = 30.0
 """How long a volume is held for a scheduler's answer."""
@@ -192,7 +190,7 @@ class Listing(Work):
         self._order.note(snapshots=listed(await self._sized(await self._restic.snapshots())))
 
 
-async def through_outages(call: Callable[[], Awaitable[T]]) -> T:
+async def through_outages[T](call: Callable[[], Awaitable[T]]) -> T:
     """Repeat a call until the journal answers. A restore that gave up could leave its volume with no data."""
     while True:
         with suppress(Unavailable, Overloaded, OfferUnknown):

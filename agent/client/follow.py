@@ -55,7 +55,7 @@ async def written(
     pause: Callable[[], Awaitable[None]],
     selection: Selection,
     deletions: Deletions | None = None,
-) -> AsyncGenerator[Piece, None]:
+) -> AsyncGenerator[Piece]:
     """Yield the lines of the tasks that ``choose`` finds. Raises ``LogsAway`` at the end if some lack.
 
     Among the tasks of a service, a stopped one whose log was removed is only mentioned.

@@ -105,7 +105,7 @@ async def _tail(read: Read, wanted: Wanted, count: int) -> tuple[Lines, int | No
 
 async def merged(
     streams: Sequence[Stream], reader: LogReader, state: Callable[[], ClusterState]
-) -> AsyncGenerator[tuple[int, Line], None]:
+) -> AsyncGenerator[tuple[int, Line]]:
     """Yield each line that is there and was not read yet, with the number of its stream: oldest first, or,
     if the streams are read backward, in exactly the opposite order."""
     sign = -1 if any(stream.is_backward for stream in streams) else 1

@@ -53,7 +53,7 @@ async def reach(credentials: Credentials, address: str, instance: str) -> trio.S
         raise AgentAway(f"{where} does not answer") from None
     except OSError as error:
         raise AgentAway(f"{where} cannot be reached: {error.strerror or error}") from None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise AgentAway(f"{where} cannot be reached: that is not HOST:PORT") from None
     except trio.BrokenResourceError as error:
         raise AgentAway(f"{where}: {why_broken(error)}") from None

@@ -725,7 +725,7 @@ class Agent:
             if stored is None:
                 return task not in self._folder.identity.kept
             return Task.unpack(stored.value).desired_status is DesiredStatus.STOPPED
-        except (JournalError, RecordInvalid):
+        except JournalError, RecordInvalid:
             return False
 
     def _is_left(self, task: str) -> bool:

@@ -277,7 +277,7 @@ class Presence:
             self._trouble_changed = trio.Event()
             try:
                 await self._write_alive()
-            except (JournalError, RecordInvalid):
+            except JournalError, RecordInvalid:
                 self._trouble_changed.set()
                 await trio.sleep(BACKOFF_S_MAX)
 

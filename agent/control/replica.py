@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
@@ -20,8 +19,6 @@ from journal.client import Journal, SnapshotPage
 from journal.errors import RevisionInFuture, WrongCluster
 from journal.types import Revision
 from journal.util.lazy import dataclass
-
-R = TypeVar("R", bound=Record)
 
 
 @dataclass(eq=False)
@@ -187,7 +184,7 @@ class InstanceReplica:
                     " was its directory copied?"
                 )
 
-    def decode(self, kind: type[R], value: bytes, what: str) -> R | None:
+    def decode[R: Record](self, kind: type[R], value: bytes, what: str) -> R | None:
         """Return a record; None, with a warning in the log, if it is invalid."""
         try:
             return kind.unpack(value)

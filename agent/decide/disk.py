@@ -27,7 +27,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import field
 from itertools import pairwise
 from math import inf
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from agent.decide.model import LocalTask
 from cluster.records import StopCode, TaskStatus
@@ -37,7 +37,6 @@ from cluster.records.tasks import SERVICE_GROUP
 from journal.storage.sizing import free_bytes_needed
 from journal.util.lazy import dataclass
 
-K = TypeVar("K")
 MIB = 1 << 20
 INODES_NEEDED = 15_000
 LOOK_S_MIN, LOOK_S_MAX = 0.05, 1.0
@@ -409,7 +408,7 @@ def _left_by(writers: list[str], uses: Mapping[str, Use], is_traced: bool) -> in
     return sum(uses[task].kept if is_traced else uses[task].written for task in writers if task in uses)
 
 
-def explaining(amounts: Mapping[K, int], loss: int) -> list[K]:
+def explaining[K](amounts: Mapping[K, int], loss: int) -> list[K]:
     """Return those with the largest amounts, if all together make up half of a loss."""
     if not loss or 2 * sum(max(amount, 0) for amount in amounts.values()) < loss:
         return []

@@ -115,7 +115,8 @@ class _Walk:
             elif kind == "vmap":
                 for key, verdict in self._elements(argument["data"]):
                     if (applies := _all((matches, self._is(argument["key"], key)))) is not False:
-                        yield applies, *next(iter(verdict.items()))
+                        action, target = next(iter(verdict.items()))
+                        yield applies, action, target
             elif kind in _VERDICTS:
                 yield matches, kind, argument
             if matches is False:

@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import trio
@@ -27,7 +26,6 @@ from journal.program.process import leaves
 from journal.security.access import Access
 from journal.util.lazy import dataclass
 
-T = TypeVar("T")
 Lost = dict[Source, str]
 """Archives that are gone, and why."""
 
@@ -128,7 +126,7 @@ class Fetcher:
             with trio.CancelScope(shield=True):  # nothing refers to them any more
                 await self.in_thread(lambda: list(map(remove, doomed)))
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads)
 
     def _add_tree(self, source: Source, file: Path) -> None:

@@ -134,7 +134,7 @@ def is_real(files: JobFiles, user: User | None) -> bool:
             return False
     except PermissionError:  # a file server may refuse root, and let a user in that it knows
         return user is not None and user[0] < FIRST
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return False
     are_there = [os.path.lexists(directory / name) for name in files.names]
     return (

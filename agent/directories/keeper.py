@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -59,7 +59,6 @@ from cluster.syntax import index_sets
 from journal.util.files import sync_path
 from journal.util.lazy import dataclass
 
-T = TypeVar("T")
 SAVED = "saved.json"
 THREADS = 4
 FAILED = "ResourceInitializationError: "
@@ -372,7 +371,7 @@ class DirectoryKeeper:
                     refusal = error
         raise refusal
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads)
 
 
@@ -415,7 +414,7 @@ def _read(home: Path) -> Saved | None:
     try:
         with open(f"{home}/{SAVED}", "rb") as file:  # noqa: PTH123
             return Saved.from_map(json.load(file))
-    except (OSError, ValueError, RecordInvalid):
+    except OSError, ValueError, RecordInvalid:
         return None
 
 

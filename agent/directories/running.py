@@ -148,7 +148,7 @@ class RunningCheckpoints:
         with archive.open("w+b") as file:
             try:
                 pack(directory, file, self.bytes_max, trio.from_thread.check_cancelled, aliases)
-            except (Invalid, OSError):
+            except Invalid, OSError:
                 if fingerprint(directory)[0] == before:
                     raise
             return hashed(file, archive.name.encode()) if fingerprint(directory)[0] == before else None

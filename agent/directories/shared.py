@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
 from agent.directories.archives import MIB
 from agent.directories.store import Store
 
-T = TypeVar("T")
 THREADS = 4
 """For short calls, and as many for saves."""
 WAIT_S, SLOWEST_BYTES_PER_S = 30.0, 8 * MIB
@@ -32,7 +30,7 @@ class SharedStore(Store):
         self._abandoned = {each: due for each, due in self._abandoned.items() if each.borrowed_tokens}
         return any(due <= trio.current_time() for due in self._abandoned.values())
 
-    async def call(self, work: Callable[[], T], bytes_max: int = 0) -> T:
+    async def call[T](self, work: Callable[[], T], bytes_max: int = 0) -> T:
         """``work`` may go on after this has ended: it must write only to this store. Raises ``TimeoutError``.
 
         ``bytes_max``: how much it may write, which gives it more time.

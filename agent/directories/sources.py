@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 
@@ -24,8 +24,6 @@ from cluster.records.tasks import JobTask
 from journal.client import Journal
 from journal.offers import prefix_range
 
-K = TypeVar("K")
-V = TypeVar("V")
 REMEMBERED_MAX = 16
 """Steps with their outputs."""
 PAGE_TASKS = 1_000
@@ -125,7 +123,7 @@ def _own(task: JobTask) -> range:
     return range(task.index, task.index + 1)
 
 
-def remember(recent: dict[K, V], key: K, value: V) -> None:
+def remember[K, V](recent: dict[K, V], key: K, value: V) -> None:
     recent.pop(key, None)
     recent[key] = value
     if len(recent) > REMEMBERED_MAX:

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO
 
 import trio
 
@@ -28,7 +28,6 @@ from agent.volumes.archive import PIECE_BYTES
 from cluster.kinds import NAME
 from journal.util.files import sync_path
 
-T = TypeVar("T")
 _FILE = re.compile(r"([0-9]{1,6})\.([0-9]{1,4})\.(checkpoint|output)\.tar")
 _PARTIAL = ".partial-"
 OPERATOR = Owner()
@@ -48,7 +47,7 @@ class Store:
     def __init__(self, root: Callable[[], Path]) -> None:
         self._root = root
 
-    async def call(self, work: Callable[[], T]) -> T:
+    async def call[T](self, work: Callable[[], T]) -> T:
         """Run blocking methods of this store."""
         return await trio.to_thread.run_sync(work)
 
@@ -241,7 +240,7 @@ def _size(path: Path) -> int:
 def _listed(directory: Path) -> list[str]:
     try:
         return sorted(os.listdir(directory))  # noqa: PTH208
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 

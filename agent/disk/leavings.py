@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import field
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from agent.decide.disk import BYTES, INODES, MIB, Resource
 from agent.decide.model import LocalTask
@@ -23,7 +23,6 @@ from agent.disk.meter import BLOCK_BYTES, Amounts, entries
 from agent.host.folder import volume_directory
 from journal.util.lazy import dataclass
 
-K = TypeVar("K")
 SEARCH_S = 3.0
 LOOK_S = 0.5
 """How often a walk looks whether it has found enough."""
@@ -158,7 +157,7 @@ def _with_parents(path: str) -> set[str]:
     return {path, *map(str, Path(path).parents)}
 
 
-def find(
+def find[K](
     searches: Mapping[K, Search],
     paths: Collection[str],
     left_out: Collection[str],

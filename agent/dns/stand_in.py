@@ -62,7 +62,7 @@ class StandIn:
     def _is_wanted(self) -> bool:
         try:
             return self._file.stat().st_ino == self._inode
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         except OSError:  # a disk that fails is no reason to stop answering
             return True

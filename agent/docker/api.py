@@ -543,7 +543,7 @@ def _message(body: bytes) -> str:
     """Return the words of a refusal."""
     try:
         return str(json.loads(body)["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return body.decode("utf-8", "replace").strip() or "no reason was given"
 
 

@@ -73,7 +73,7 @@ class Credentials:
             why = f"no response within {HELPER_S_MAX:.0f} s"
         except OSError as error:
             why = str(error.strerror)
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             why = "its response is invalid"
         else:
             if user == TOKEN_USER:
@@ -89,7 +89,7 @@ def read_config(path: Path | None = None) -> Mapping[str, Any]:
         if path is None:
             path = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker") / "config.json"
         found = json.loads(path.read_text("utf-8"))
-    except (OSError, ValueError, RuntimeError):
+    except OSError, ValueError, RuntimeError:
         return {}
     return found if isinstance(found, dict) else {}
 
@@ -107,7 +107,7 @@ def _credentials(config: Mapping[str, Any]) -> Iterator[tuple[str, Auth]]:
         user, password = entry.get("username"), entry.get("password")
         try:
             both = base64.b64decode(entry.get("auth") or "").decode()
-        except (TypeError, ValueError, binascii.Error):
+        except TypeError, ValueError, binascii.Error:
             both = ""
         if ":" in both:
             user, _, password = both.partition(":")

@@ -180,7 +180,7 @@ def open_network(pause: Mapping[str, Any]) -> int | None:
     try:
         is_pause = pause["Id"] in (process / "cgroup").read_text()
         return os.open(process / "ns/net", os.O_RDONLY | os.O_CLOEXEC) if is_pause else None
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
 
 

@@ -308,7 +308,7 @@ class Pulls:
     def _pulled(self) -> list[str]:
         try:
             return list(json.loads((self.folder / "docker-images.json").read_text("utf-8"))["pulled"])
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             return []
 
     def _remember_pulled(self, image: str) -> None:

@@ -260,7 +260,7 @@ def _namespace(local: LocalTask, mode: str) -> str:
 
 def _sysctls(definition: TaskDefinition, container: ContainerDefinition, *, shared: bool) -> dict[str, str]:
     """Return the kernel parameters that are a container's own, or those that all of a task share."""
-    common = (*_OF_IPC,) if definition.ipc_mode == "task" else ()
+    common: tuple[str, ...] = (*_OF_IPC,) if definition.ipc_mode == "task" else ()
     if has_own_network(definition):
         common = (*common, "net.")
     return {

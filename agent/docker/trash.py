@@ -32,7 +32,7 @@ async def replace_with_file(
         "HostConfig": {"NetworkMode": "none", "Mounts": [mount]},
     }
 
-    async def archive() -> AsyncGenerator[bytes, None]:
+    async def archive() -> AsyncGenerator[bytes]:
         yield tarfile.TarInfo(directory.name).tobuf() + bytes(2 * tarfile.BLOCKSIZE)
 
     try:

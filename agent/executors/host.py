@@ -9,7 +9,6 @@ import socket
 from contextlib import suppress
 from dataclasses import field
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -31,7 +30,6 @@ from cluster.records import NetworkMode
 from journal.client import Journal
 from journal.util.lazy import dataclass
 
-R = TypeVar("R", bound=Record)
 NOTE = "executor.json"
 """In the directory of an executor's task, and of each task inside it."""
 LOOPBACK = "127.0.0.1"
@@ -50,7 +48,7 @@ class Host:
     nursery: trio.Nursery
     log: FilteringBoundLogger
 
-    def read(self, task: str, kind: type[R]) -> R | None:
+    def read[R: Record](self, task: str, kind: type[R]) -> R | None:
         note = read_json(self.folder.task_folder(task) / NOTE)
         try:
             return None if note is None else kind.from_map(note)

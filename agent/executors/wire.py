@@ -153,9 +153,9 @@ def _id(body: Json, name: str, prefix: str) -> str:
 def _bytes(value: Any, path: str) -> bytes:
     """Decode Base64 as protobuf's JSON has it: in either alphabet, padded or not. Line breaks are ignored."""
     if isinstance(value, str):
-        text = "".join(value.split()).rstrip("=")
+        text = "".join(value.split()).rstrip("=").replace("-", "+").replace("_", "/")
         try:
-            return base64.b64decode(text + "=" * (-len(text) % 4), altchars="-_", validate=True)
+            return base64.b64decode(text, validate=True, padded=False)
         except ValueError:
             pass
     raise CallInvalid(f"{path}: expected Base64, got {_shown(value)}")
@@ -183,7 +183,7 @@ def decoded(text: str) -> Json | None:
     try:
         value = json.loads(text)
         encoded(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value if isinstance(value, dict) else None
 
@@ -201,7 +201,7 @@ def grace_s(value: Any, default: float) -> float:
     """Return the seconds of a ``DurationInfo``, whose number may be a string."""
     try:
         return min(max(int(value["nanoseconds"]) / 1e9, 0.0), GRACE_S_MAX)
-    except (TypeError, KeyError, ValueError, OverflowError):
+    except TypeError, KeyError, ValueError, OverflowError:
         return default
 
 

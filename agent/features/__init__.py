@@ -7,7 +7,7 @@ one keeps its machinery in a package below this one, which can be tested without
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Self, TypeVar
+from typing import Self
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -29,8 +29,6 @@ from journal.program.monitoring import Monitoring
 from journal.security.access import Access
 from journal.security.audit import Audit
 from journal.util.lazy import dataclass
-
-F = TypeVar("F", bound="Feature")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +57,7 @@ class Context:
     hooks: list[TaskHooks]
     """Those that the agent calls. Each feature joins them when it is open."""
 
-    def feature(self, kind: type[F]) -> F:
+    def feature[F: Feature](self, kind: type[F]) -> F:
         """Return a feature that is open already."""
         for hook in self.hooks:
             if isinstance(hook, kind):

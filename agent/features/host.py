@@ -117,7 +117,7 @@ class HostFacts:
     async def _can_listen(self) -> bool:
         try:
             sockets, _ = await listen_for_peers(self.listen, self.endpoints)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
         for listener in sockets:
             listener.socket.close()

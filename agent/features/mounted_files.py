@@ -135,7 +135,7 @@ def _absent(files: ProjectFiles) -> str:
     for path in files.expected:
         try:
             Path(path).stat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return path
         except OSError:
             continue

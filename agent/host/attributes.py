@@ -44,7 +44,7 @@ def machine_attributes(
     }
     try:
         told = json.loads(cloud_init.read_text("utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         told = {}
     return {**ELSEWHERE, **known, **cloud_attributes(told)}
 

@@ -87,7 +87,7 @@ def archived(archive: Path) -> dict[tuple[str, str], Kept]:
     for folder in archive.glob("*"):
         try:
             kept = Kept.from_map(json.loads((folder / _ABOUT).read_text("utf-8")))
-        except (FileNotFoundError, ValueError, TypeError, KeyError):
+        except FileNotFoundError, ValueError, TypeError, KeyError:
             shutil.rmtree(folder, ignore_errors=True)
         except OSError:
             continue  # unreadable for now, which is no reason to delete it
@@ -96,7 +96,7 @@ def archived(archive: Path) -> dict[tuple[str, str], Kept]:
     return found
 
 
-def batches(archive: Path, kept: Kept, cursor: Any) -> Generator[Batch, None, None]:
+def batches(archive: Path, kept: Kept, cursor: Any) -> Generator[Batch]:
     """Yield the parts of a stream after ``cursor``. A line keeps its end, unless that was out of order."""
     done, place = cursor or (0, 0)
     for number, (_, part_end, last_ms) in list(enumerate(kept.parts))[done:]:
@@ -106,7 +106,7 @@ def batches(archive: Path, kept: Kept, cursor: Any) -> Generator[Batch, None, No
             for _, end, at_ms, text in json.loads(gzip.decompress(part.read_bytes())):
                 lines.append(Line(place, max(end, place + 1), at_ms, text.encode("utf-8", "surrogateescape")))
                 place = lines[-1].end
-        except (FileNotFoundError, gzip.BadGzipFile, EOFError, zlib.error, ValueError):
+        except FileNotFoundError, gzip.BadGzipFile, EOFError, zlib.error, ValueError:
             lines.append(notice(place, max(part_end, place + 1), last_ms, DAMAGED))
             place = lines[-1].end
         yield Batch(lines, [number + 1, place])

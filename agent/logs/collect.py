@@ -17,7 +17,7 @@ from agent.logs.multiline import OPEN_MS, Joiner
 from agent.logs.store import About, Store
 from journal.util.lazy import dataclass
 
-Batches = Callable[[Any], Generator[Batch, None, None]]
+Batches = Callable[[Any], Generator[Batch]]
 """Yields what is in a buffer after a cursor. It blocks, and raises ``OSError``."""
 Source = Callable[[str, str], Awaitable[Batches | None]]
 """Opens the buffer of a (task, container); None if it has none. Raises ``OSError``."""

@@ -92,7 +92,7 @@ class EngineLog:
     is_local: bool = False
     """Whether its driver is ``local``, which in Docker 20.10 omits the line end after a long line."""
 
-    def messages(self, tail: int | None) -> Generator[Message, None, None]:
+    def messages(self, tail: int | None) -> Generator[Message]:
         """Yield the last ``tail`` messages, or all. Raises ``OSError``."""
         with closing(self._body(tail)) as body:
             for is_error, data in _unframed(body) if self.is_raw else _framed(body):
@@ -117,7 +117,7 @@ class EngineLog:
         found = parse_qsl(pairs, keep_blank_values=True, separator=",")
         return {name.encode(): value.encode() for name, value in found}
 
-    def _body(self, tail: int | None, *, details: bool = False) -> Generator[bytes, None, None]:
+    def _body(self, tail: int | None, *, details: bool = False) -> Generator[bytes]:
         # HTTP/1.0, because 1.1 makes a chunk of every message, and parsing those takes most of the time.
         query = f"stdout=1&stderr=1&timestamps=1&details={details:d}&tail={'all' if tail is None else tail}"
         with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb", READ_BYTES) as response:
@@ -220,7 +220,7 @@ def _seconds(stamp: bytes) -> int:
 
 def batches(
     log: EngineLog, cursor: Any, *, has_ended: bool, full_bytes: int | None = None
-) -> Generator[Batch, None, None]:
+) -> Generator[Batch]:
     """Yield what a container has written after ``cursor`` (None: from the start). Raises ``OSError``."""
     reader = _Reader(cursor)
     unchecked = None if cursor else full_bytes
@@ -258,7 +258,7 @@ def streams(log: EngineLog, cursor: Any) -> Iterator[tuple[tuple[bytes, bytes], 
         yield (bytes(pieces[0]), bytes(pieces[1])), reader.batch().cursor
 
 
-def _after(log: EngineLog, reader: _Reader) -> Generator[Message, None, None]:
+def _after(log: EngineLog, reader: _Reader) -> Generator[Message]:
     """Yield the messages after the reader's last one. If that is gone, the reader notes the gap."""
     stamp = reader.stamps[reader.last]
     short = list(log.messages(SHORT_TAIL))

@@ -8,15 +8,13 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Hashable, Iterable, Sequence
-from typing import Generic, NamedTuple, TypeVar
-
-K = TypeVar("K", bound=Hashable)
+from typing import NamedTuple
 
 DOMINANT_PART = 4
 """A stream dominates its group if it takes more than one part in so many."""
 
 
-class Holding(NamedTuple, Generic[K]):
+class Holding[K: Hashable](NamedTuple):
     """What a stream could give up."""
 
     key: K
@@ -25,7 +23,7 @@ class Holding(NamedTuple, Generic[K]):
     """(time of its first line, bytes) of each, oldest first."""
 
 
-def to_drop(holdings: Iterable[Holding[K]], excess: int) -> Counter[K]:
+def to_drop[K: Hashable](holdings: Iterable[Holding[K]], excess: int) -> Counter[K]:
     """Return how many of its oldest segments each stream must drop to free ``excess`` bytes."""
     groups: dict[str, dict[K, deque[tuple[int, int]]]] = {}
     of_stream, of_group, drops = Counter[K](), Counter[str](), Counter[K]()
@@ -56,7 +54,7 @@ def to_drop(holdings: Iterable[Holding[K]], excess: int) -> Counter[K]:
     return drops
 
 
-def _by_age(streams: dict[K, deque[tuple[int, int]]]) -> deque[tuple[K, int]]:
+def _by_age[K: Hashable](streams: dict[K, deque[tuple[int, int]]]) -> deque[tuple[K, int]]:
     """Return (stream, position in it) of every segment, oldest first."""
     found = [(at_ms, at, key) for key, segments in streams.items() for at, (at_ms, _) in enumerate(segments)]
     return deque((key, at) for _, at, key in sorted(found, key=lambda each: each[:2]))

@@ -199,7 +199,7 @@ def read(agent_folder: Path, task: str, container: str, wanted: Wanted) -> Lines
         return Lines(tuple(found[-wanted.limit :]), place, more=more and start < place)
 
 
-def batches(agent_folder: Path, task: str, container: str, cursor: Any) -> Generator[Batch, None, None]:
+def batches(agent_folder: Path, task: str, container: str, cursor: Any) -> Generator[Batch]:
     """Yield what a process has written after ``cursor`` (None: from the start). Raises ``OSError``."""
     place, more = cursor or 0, True
     while more:

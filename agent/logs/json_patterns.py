@@ -49,7 +49,7 @@ class JsonPattern:
         """Raises ``BudgetSpent``."""
         try:
             document = _DECODER.decode(line)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return False
         return isinstance(document, dict | list) and self._test(document)
 

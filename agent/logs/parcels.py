@@ -80,7 +80,7 @@ def _packed(lines: Sequence[Line]) -> bytes:
 def _rows(page: bytes) -> list[object]:
     try:
         rows = msgpack.unpackb(zlib.decompressobj().decompress(page, _INFLATED_BYTES_MAX))
-    except (zlib.error, ValueError):
+    except zlib.error, ValueError:
         rows = None
     if not isinstance(rows, list) or not 1 <= len(rows) <= LINES_MAX:
         raise ValueError(f"expected a page of 1 to {LINES_MAX} lines, within {_INFLATED_BYTES_MAX} bytes")

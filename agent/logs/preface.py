@@ -24,7 +24,7 @@ def with_preface(folder: Path, of_engine: Source) -> Source:
     return source
 
 
-def _prefaced(notice: Path, batches: Batches, cursor: Any) -> Generator[Batch, None, None]:
+def _prefaced(notice: Path, batches: Batches, cursor: Any) -> Generator[Batch]:
     if cursor is None:
         with suppress(FileNotFoundError):
             line = Line(1, PLACE_STEP, round(notice.stat().st_mtime * 1000), notice.read_bytes())

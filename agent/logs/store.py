@@ -144,7 +144,7 @@ def load(folder: Path) -> Stream | None:
     """Return a stream as its files have it, without what a crash cut short; None if there is none."""
     try:
         about = About(**json.loads((folder / _ABOUT).read_text("utf-8")))
-    except (FileNotFoundError, NotADirectoryError, ValueError, TypeError):
+    except FileNotFoundError, NotADirectoryError, ValueError, TypeError:
         return None
     found = []
     for path in folder.glob("*.log"):

@@ -43,5 +43,5 @@ def inspect(
         }
         judged = frozenset(map(pattern_of, bridges))
         return Inspection(tuple(sorted(found)), drops_outsiders(ruleset, uplink), judged)
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+    except OSError, ValueError, KeyError, TypeError, AttributeError:
         return None

@@ -7,7 +7,6 @@ import os
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -15,8 +14,6 @@ from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.supervisor import join_network
 from cluster.fit.demands import escape_from_groups
-
-T = TypeVar("T")
 
 OpenNetwork = Callable[[], Awaitable[int | None]]
 """Returns a namespace as an open file, which the caller closes; None if it has ended."""
@@ -32,7 +29,7 @@ def check_enforceable(local: LocalTask, *, is_able: bool) -> None:
         raise Unfit("this agent cannot enforce security groups")
 
 
-async def within(namespace: int, act: Callable[[], T]) -> T:
+async def within[T](namespace: int, act: Callable[[], T]) -> T:
     """Call ``act`` in a namespace: its sockets and child processes are there. Raises ``OSError``."""
 
     def enter() -> T:

@@ -395,7 +395,7 @@ def address_of(folder: Path) -> NetworkInterface | None:
     """Return the address that a task has, or had, by its folder."""
     try:
         return NetworkInterface.from_map(json.loads((folder / NOTE).read_text("utf-8")))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -462,7 +462,7 @@ def noted_subnet(folder: Path) -> IPv4Network | None:
     """Return the subnet that the agent of a folder had last."""
     try:
         return parse_subnet(json.loads((folder / NOTE).read_text("utf-8"))["subnet"])
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
 
 

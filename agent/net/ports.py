@@ -110,7 +110,7 @@ def _ephemeral() -> tuple[int, int]:
     try:
         low, high = EPHEMERAL.read_text().split()
         return int(low), int(high)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return EPHEMERAL_DEFAULT
 
 
@@ -119,7 +119,7 @@ def _reserved() -> list[range]:
     try:
         spans = (text.split("-") for text in RESERVED.read_text().strip().split(",") if text)
         return [range(int(span[0]), int(span[-1]) + 1) for span in spans]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

@@ -51,7 +51,7 @@ async def passes(
                 return await _status(stream, endpoint_of(address, port), probe.path) in HEALTHY
     except OSError:
         return await passes(probe, others, port, timeout_s, inside)
-    except (trio.BrokenResourceError, h11.RemoteProtocolError):
+    except trio.BrokenResourceError, h11.RemoteProtocolError:
         pass
     return False
 

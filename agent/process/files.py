@@ -23,7 +23,7 @@ def restarts(base: Path) -> dict[int, Path]:
     """Return the folders of the later attempts that were written down, by number."""
     try:
         names = [name for name in os.listdir(base) if name.startswith(RESTART)]  # noqa: PTH208
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return {}
     folders = (base / name for name in names)
     return {int(each.name.removeprefix(RESTART)): each for each in folders if (each / "spec.json").exists()}

@@ -60,6 +60,6 @@ def _extended(file: Path, lines: list[str]) -> bytes:
 def _is_known(look_up: Callable[[int], object], number: int) -> bool:
     try:
         look_up(number)
-    except (KeyError, OverflowError):
+    except KeyError, OverflowError:
         return False
     return True

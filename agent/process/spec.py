@@ -271,7 +271,7 @@ def resolve_user(text: str) -> tuple[int, int, list[int]] | None:
         entry = pwd.getpwuid(int(name)) if name.isdigit() else pwd.getpwnam(name)
         uid, gid = entry.pw_uid, entry.pw_gid
         groups = os.getgrouplist(entry.pw_name, gid)
-    except (KeyError, OverflowError):
+    except KeyError, OverflowError:
         if not name.isdigit():
             raise Unfit(f"unable to find user {name}: no matching entries in passwd file") from None
         uid, gid, groups = int(name), 0, []

@@ -44,7 +44,7 @@ class Guard:
                 if self._status() in ("created", "running", "paused"):
                     self._watch()
                     continue
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 time.sleep(RETRY_S)
                 continue
             reason = self._reason or self._meter.exceeded(is_running=False)

@@ -92,7 +92,7 @@ def _reach(directories: list[str], size: int) -> bool:
                         left.append(entry.path)
                     if (size := size - _size_of(entry)) <= 0:
                         return True
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             pass  # the task has just removed it
         except OSError:
             return True
@@ -138,5 +138,5 @@ def read_verdict(folder: object) -> dict[str, Any] | None:
     try:
         with open(f"{folder}/{VERDICT}", encoding="utf-8") as file:
             return dict(json.load(file))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None

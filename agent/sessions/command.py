@@ -42,7 +42,7 @@ class Wanted:
         """``known``: holds whatever the data say. Raises ``ValueError`` that names what is wrong."""
         try:
             told = json.loads(data)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ValueError("the body is not valid JSON") from None
         if not isinstance(told, dict):
             raise ValueError("the body is not a JSON object")  # noqa: TRY004

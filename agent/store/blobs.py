@@ -257,7 +257,7 @@ def hashed(file: IO[bytes], path: bytes) -> Entry:
     """Return the entry of a file that was just written."""
     size = file.seek(0, os.SEEK_END)
     file.seek(0)
-    return Entry(path, Type.FILE, hashlib.file_digest(file, "sha256").digest(), size)  # type: ignore[arg-type]
+    return Entry(path, Type.FILE, hashlib.file_digest(file, "sha256").digest(), size)  # type: ignore[call-overload]
 
 
 def _entry_of(path: Path) -> Entry:

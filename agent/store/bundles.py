@@ -47,7 +47,7 @@ class Bundles:
             try:
                 with path.open("rb") as file:
                     self.used_at[Name(*msgpack.Unpacker(file).unpack())] = path.stat().st_mtime
-            except (ValueError, TypeError, msgpack.UnpackException):  # a power loss cut it short
+            except ValueError, TypeError, msgpack.UnpackException:  # a power loss cut it short
                 self.blobs.delete(path)
 
     def _manifest_path(self, name: Name) -> Path:

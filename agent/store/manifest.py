@@ -66,7 +66,7 @@ class Manifest(NamedTuple):
         try:
             rows = msgpack.unpackb(packed, max_array_len=ENTRIES_MAX, max_map_len=0)
             entries = [_entry(row) for row in rows] if isinstance(rows, list) else [_entry(None)]
-        except (ValueError, msgpack.UnpackException):
+        except ValueError, msgpack.UnpackException:
             raise StoreError(f"expected a list of at most {ENTRIES_MAX} files") from None
         types, blobs = {b"": Type.DIRECTORY}, dict[bytes, Entry]()
         for entry in entries:

@@ -151,7 +151,7 @@ def _spawn(spec: dict[str, Any], waits: int, gate: int, output: Output) -> Child
             env=env,
             start_new_session=True,
         )
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None  # the other way says what is wrong
     return Child(process.pid, gate, process=process)
 

@@ -150,7 +150,7 @@ def recover(root: str, owner: str, is_wanted: Callable[[str], bool]) -> None:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         numbers = _segments(folder)
-    except (BlockingIOError, FileNotFoundError):
+    except BlockingIOError, FileNotFoundError:
         pass  # it lives, or has just left
     else:
         files: dict[str, str | None] = {}

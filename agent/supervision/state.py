@@ -72,7 +72,7 @@ def read_json(path: str | os.PathLike[str]) -> dict[str, Any] | None:
     """Return a file of the supervisor's; None if there is none, or it is not whole."""
     try:
         value = json.loads(read_bytes(path))
-    except (FileNotFoundError, IsADirectoryError, ValueError):
+    except FileNotFoundError, IsADirectoryError, ValueError:
         return None
     return value if isinstance(value, dict) else None
 
@@ -97,7 +97,7 @@ def stat_of(pid: int) -> list[bytes]:
     """Return the fields of ``/proc/PID/stat`` that follow the name; none if there is no such process."""
     try:
         return read_bytes(f"/proc/{pid}/stat").rpartition(b")")[2].split()  # the name may hold anything
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return []
 
 

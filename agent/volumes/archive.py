@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Container, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import IO, Any, NamedTuple, TypeVar, cast
+from typing import IO, Any, NamedTuple, cast
 
 import trio
 
@@ -24,7 +24,6 @@ from agent.host.tars import TarReader
 from agent.volumes.store import Export, Receive, Send, VolumeError
 from journal.program.process import leaves
 
-T = TypeVar("T")
 Check = Callable[[str, tarfile.TarInfo | None], None]
 """Gets each entry, with its name, before it is packed; None for a socket. It may change it, or raise."""
 TOP = VOLUME_DATA
@@ -242,7 +241,7 @@ def _below_top(name: str) -> str:
     return posixpath.normpath(f"{TOP}/{name}")
 
 
-async def piped(export: Export, consume: Callable[[Receive], Awaitable[T]]) -> T:
+async def piped[T](export: Export, consume: Callable[[Receive], Awaitable[T]]) -> T:
     """Feed what ``export`` sends to ``consume``, and return its result. Raises the first error of either."""
     into, out_of = trio.open_memory_channel[bytes](2)
 
@@ -301,7 +300,7 @@ def _confined(
             yield member
 
 
-async def _in_thread(run: Callable[[], T]) -> T:
+async def _in_thread[T](run: Callable[[], T]) -> T:
     try:
         return await trio.to_thread.run_sync(run)
     except tarfile.TarError as error:

@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TypeVar
 
 import trio
 
@@ -22,8 +21,6 @@ from journal.errors import JournalError
 from journal.http import Reply, Request, text
 from journal.security.audit import Audit
 from journal.security.policy import Caller
-
-R = TypeVar("R", bound=Record)
 
 STALL_S_MAX = 120.0
 """How long the other end may neither send nor read during a copy."""
@@ -38,7 +35,7 @@ class Misdirected(Exception):
     """The request is for another agent; the text says which one this is."""
 
 
-async def upgrade(
+async def upgrade[R: Record](
     request: Request,
     kind: type[R],
     admit: Callable[[R, Caller], Awaitable[None]],
@@ -87,7 +84,7 @@ class Channel:
         try:
             with trio.fail_after(STALL_S_MAX):
                 await self._stream.send_all(b"".join(frame.pack() for frame in frames))
-        except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError:
             raise VolumeError("the connection was lost") from None
 
     async def receive(self) -> Frame:
@@ -97,7 +94,7 @@ class Channel:
                 if not data:
                     raise trio.BrokenResourceError
                 self._ready.extend(self._frames.feed(data))
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             raise VolumeError("the connection was lost") from None
         except FrameInvalid as error:
             raise VolumeError(f"protocol error: {error}") from None

@@ -8,7 +8,6 @@ import uuid
 from collections.abc import Callable, Set
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -19,8 +18,6 @@ from agent.volumes import archive
 from agent.volumes.mounts import ID_CHARACTERS, id_at, mount_points
 from agent.volumes.store import Export, Found, Receive, Send, VolumeError, flush
 from cluster.records import DockerVolume
-
-T = TypeVar("T")
 
 
 class DirectoryStore:
@@ -116,7 +113,7 @@ def _delete(directory: Path) -> None:
         shutil.rmtree(directory)  # it raises the reason
 
 
-async def _on_disk(run: Callable[[], T]) -> T:
+async def _on_disk[T](run: Callable[[], T]) -> T:
     try:
         return await trio.to_thread.run_sync(run)
     except (OSError, RecursionError) as error:  # ``rmtree`` recurses

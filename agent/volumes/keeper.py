@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import trio
@@ -45,8 +44,6 @@ from journal.errors import JournalError, PermissionDenied
 from journal.offers import prefix_range
 from journal.util.lazy import dataclass
 from journal.versions import Record as Stored
-
-R = TypeVar("R", bound=Record)
 
 SURVEY_S = 10.0
 """How often the store is looked at. The journal is asked only if something changed, or after ``REPORT_S``."""
@@ -428,7 +425,9 @@ class VolumeKeeper:
         ]
 
 
-async def _read(kind: type[R], key: bytes, get: Callable[[bytes], Awaitable[Stored | None]]) -> At[R] | None:
+async def _read[R: Record](
+    kind: type[R], key: bytes, get: Callable[[bytes], Awaitable[Stored | None]]
+) -> At[R] | None:
     record = await get(key)
     try:
         return At(kind.unpack(record.value), record.mod) if record else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from api.auth.policy.charging import check_service_change
 from api.aws.arns import Arns
@@ -30,9 +30,6 @@ _RESOURCE = re.compile(r"service/([A-Za-z0-9_-]{1,255})/([A-Za-z0-9_-]{1,255})")
 class Named(Protocol):
     @property
     def name(self) -> str: ...
-
-
-N = TypeVar("N", bound=Named)
 
 
 def service_of(call: Call) -> tuple[str, str]:
@@ -76,7 +73,7 @@ def listed(call: Call) -> Iterator[Scaled]:
             yield it
 
 
-def page_of(
+def page_of[N: Named](
     call: Call, parts: Callable[[Scaling], Iterable[N]], names: Sequence[str]
 ) -> tuple[list[tuple[Scaled, N]], dict[str, str | None]]:
     """Return a page of the policies or scheduled actions that have one of ``names``, if any are given."""
@@ -117,11 +114,11 @@ async def change(call: Call, edit: Callable[[Scaling], Scaling]) -> Scaled:
     return await call.change(decide)
 
 
-def by_name(parts: Iterable[N], name: str) -> N | None:
+def by_name[N: Named](parts: Iterable[N], name: str) -> N | None:
     return next((part for part in parts if part.name == name), None)
 
 
-def with_part(parts: Sequence[N], new: N, most: int, what: str) -> tuple[N, ...]:
+def with_part[N: Named](parts: Sequence[N], new: N, most: int, what: str) -> tuple[N, ...]:
     """Return policies or scheduled actions with ``new`` in place of its namesake. Raises ``ApiError``."""
     if by_name(parts, new.name):
         return tuple(new if part.name == new.name else part for part in parts)
@@ -130,7 +127,7 @@ def with_part(parts: Sequence[N], new: N, most: int, what: str) -> tuple[N, ...]
     return *parts, new
 
 
-def without_part(parts: Sequence[N], name: str, what: str) -> tuple[N, ...]:
+def without_part[N: Named](parts: Sequence[N], name: str, what: str) -> tuple[N, ...]:
     if by_name(parts, name) is None:
         raise not_found(f"The target has no {what} named {shortened(name)}.")
     return tuple(part for part in parts if part.name != name)

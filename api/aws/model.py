@@ -11,15 +11,13 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import field, replace
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from botocore.loaders import JSONFileLoader, Loader
 from botocore.model import ServiceModel
 
 from api.aws import sqs
 from journal.util.lazy import dataclass
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -98,7 +96,7 @@ def load(name: str, version: str | None = None) -> Model:
     return replace(current, former=query)
 
 
-class _OnDemand(Mapping[str, T]):
+class _OnDemand[T](Mapping[str, T]):
     """Values that are made when they are first asked for. A process uses few of a model's."""
 
     def __init__(self, names: Mapping[str, object], make: Callable[[str], T]) -> None:

@@ -14,15 +14,13 @@ import hashlib
 import json
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from botocore.exceptions import DataNotFoundError
 from botocore.loaders import Loader
 
 from api.aws.errors import BAD_TOKEN, ApiError, invalid
 from journal.util.lazy import dataclass
-
-T = TypeVar("T")
 
 PAGE_DEFAULT = 100
 PAGE_MAX = 100
@@ -41,7 +39,7 @@ class Page:
         """Return the token of the page behind the item of key ``last``, if there is ``more``."""
         return _token(self.mark, last) if more else None
 
-    def cut(self, items: Iterator[T], key: Callable[[T], str]) -> tuple[list[T], str | None]:
+    def cut[T](self, items: Iterator[T], key: Callable[[T], str]) -> tuple[list[T], str | None]:
         """Return the page's items, and the token of the next page if there is more.
 
         ``items`` must be in the order of ``key`` and begin behind ``after``; only one more
@@ -119,8 +117,8 @@ def _after(token: str | None, mark: str) -> str:
     if token is None:
         return ""
     try:
-        told = base64.b64decode(token.encode("ascii"), altchars=b"-_", validate=True).decode()
-    except (binascii.Error, ValueError):
+        told = base64.b64decode(token.encode("ascii"), altchars=b"-_", ignorechars=b"").decode()
+    except binascii.Error, ValueError:
         raise foreign_token() from None
     if not told.startswith(mark) or len(told) == len(mark):
         raise invalid("Invalid token: it belongs to a listing with other parameters.", BAD_TOKEN)

@@ -22,11 +22,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping
 from types import FunctionType, ModuleType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from api.aws.errors import invalid
-
-H = TypeVar("H", bound=Callable[..., Any])
 
 
 class Exemption(NamedTuple):
@@ -43,7 +41,7 @@ Declared = dict[str, "Declared | Exemption"]
 """The members of a structure, by name. One that takes effect has its own members, if any."""
 
 
-def acts_on(
+def acts_on[H: Callable[..., Any]](
     names: str = "",
     *,
     serves: str = "",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from api.aws.errors import BAD_TAG, DUPLICATE_TAG, TOO_MANY_TAGS, invalid
 from cluster.codec import Record
@@ -18,14 +18,11 @@ TAGS_MAX = 50
 KEY_CHARS_MAX = 128
 VALUE_CHARS_MAX = 256
 
-R = TypeVar("R", bound=Record)
-Stored = TypeVar("Stored", tuple[Tag, ...], Mapping[str, str])
-"""The two forms in which records hold tags."""
 Given = Mapping[str, str] | Iterable[Mapping[str, Any]]
 """The forms in which requests hold them: a map, or a list of ``Key`` and ``Value`` (in ECS, lower case)."""
 
 
-def merge(
+def merge[Stored: (tuple[Tag, ...], Mapping[str, str])](
     before: Stored,
     added: Given = (),
     removed: Collection[str] = (),
@@ -62,7 +59,7 @@ def merge(
     return tags
 
 
-def tagged(record: R, params: Mapping[str, Any], **options: bool) -> R:
+def tagged[R: Record](record: R, params: Mapping[str, Any], **options: bool) -> R:
     """Return a record with a request's ``Tags`` added and its ``TagKeys`` removed, by ``merge``."""
     untyped: Any = record
     merged = merge(untyped.tags, params.get("Tags") or (), params.get("TagKeys") or (), **options)

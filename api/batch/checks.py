@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from api.aws.errors import ApiError, invalid, translate
 from cluster.codec import Record, RecordInvalid
 
 Json = Mapping[str, Any]
-R = TypeVar("R", bound=Record)
 
 
-def record_of(kind: type[R], fields: Json) -> R:
+def record_of[R: Record](kind: type[R], fields: Json) -> R:
     """Return a record of parameters that have the names of its fields. Raises ``ApiError``."""
     with translate(RecordInvalid, invalid, "{}."):
         return kind.from_map(dict(fields))

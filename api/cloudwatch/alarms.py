@@ -217,7 +217,7 @@ async def set_alarm_state(call: Call[Arns]) -> None:
     now, value, data = call.now(), StateValue(call.get("StateValue")), call.get("StateReasonData", "")
     try:
         json.loads(data or "{}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ApiError("InvalidFormat", "StateReasonData is not valid JSON.") from None
 
     def decide(state: ClusterState) -> Offer:

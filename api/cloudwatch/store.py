@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import field, replace
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
@@ -31,8 +31,6 @@ from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.offers import Delete, DeleteRange, Offer, Put, prefix_range
 from journal.util.lazy import dataclass
-
-T = TypeVar("T")
 
 METRICS_MAX = 2_000
 KEYS_AT_ONCE = 300
@@ -231,7 +229,7 @@ async def _addition(
     return Offer(tuple(puts), expect=tuple(expect), label="put metric data"), None
 
 
-def _in_parts(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def _in_parts[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     return (items[first : first + KEYS_AT_ONCE] for first in range(0, len(items), KEYS_AT_ONCE))
 
 

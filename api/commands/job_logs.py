@@ -148,7 +148,7 @@ class _Cursor:
 
     async def new_attempts(
         self, session: Session, feed: Feed, cluster: str, job_id: str
-    ) -> AsyncGenerator[list[Attempt], None]:
+    ) -> AsyncGenerator[list[Attempt]]:
         """After the first time, it reads the records only of tasks that have changed."""
         view = current(feed.state, cluster, job_id)
         ended = _ended(view, self.step) & self.wanted

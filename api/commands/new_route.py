@@ -93,7 +93,7 @@ class NewRoute:
             yield LoadBalancer(
                 target_group_arn=arn, container_name=self._name, container_port=self._container_port
             )
-        except (ApiError, Failed):
+        except ApiError, Failed:
             if self._group not in balanced_services((await session.feed()).state):
                 with suppress(ApiError):  # routes that differ only in their certificates are one
                     await expose.remove_route(session, call, wish, self._name, {self._group})

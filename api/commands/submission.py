@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -71,8 +71,6 @@ from journal.model.heartbeats import LEVEL
 from journal.offers import Offer, prefix_range
 from journal.util.lazy import dataclass
 from schedulers.job.pending import need_of_run, with_memory
-
-T = TypeVar("T")
 
 JOB_BYTES_MAX = 480 * 1024
 """Of a job's record. The journal's limit for a value leaves room for a cancellation."""
@@ -154,7 +152,7 @@ def payer_for(session: Session, state: ClusterState, cluster: str, team: str) ->
     return Payer(team) if needs_share else permissions.payer(state, cluster, team), needs_share
 
 
-async def store(
+async def store[T](
     session: Session, prepared: Prepared, decide: Callable[[ClusterState, Job], tuple[Offer, T]]
 ) -> T:
     """Commit the offer that ``decide`` makes of the finished job, and return its other value.

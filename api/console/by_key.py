@@ -110,7 +110,7 @@ class Inside:
                     allowed.add(view.id)
             return views
 
-        async def parts() -> AsyncGenerator[Json, None]:
+        async def parts() -> AsyncGenerator[Json]:
             pause = partial(trio.sleep, FOLLOW_INTERVAL_S)
             with self._counted(visit):
                 try:

@@ -73,7 +73,7 @@ async def changes(past: Past, timeline: Timeline, visit: Visit) -> Reply:
             return await since(None)
         return head, chain(found.parts, [{"kind": "jobs", "rows": gone}] if gone else [])
 
-    async def parts() -> AsyncGenerator[Json, None]:
+    async def parts() -> AsyncGenerator[Json]:
         head, found = await since(have)
         yield {**head, "epoch": epoch}
         for part in found:

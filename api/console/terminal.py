@@ -121,7 +121,7 @@ class Terminals:
         terminal, version = self._find(visit), wire.number(visit, "version")
         terminal.watched.deadline = trio.current_time() + UNWATCHED_S_MAX
 
-        async def once() -> AsyncGenerator[Json, None]:
+        async def once() -> AsyncGenerator[Json]:
             if terminal.version == version:
                 with trio.move_on_after(WAIT_S):
                     await terminal.changed.wait()

@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from contextlib import aclosing
-from typing import TypeVar
 
 from api.aws.errors import invalid
 from api.console import wire
@@ -25,8 +24,6 @@ from cluster.state import ClusterState
 
 POINTS_MAX = 300
 SPAN_S = 300
-
-R = TypeVar("R", Use, Traffic)
 
 
 async def usage(past: Past, visit: Visit) -> Json:
@@ -106,5 +103,5 @@ def _rows(found: Gathered, query: Query) -> Iterable[Row]:
     return (row for track in found.tracks for row in track.rows if query.start <= row[0] < query.end)
 
 
-def _line(rows: Iterable[R], value: Callable[[R], float]) -> list[tuple[float, float]]:
+def _line[R: (Use, Traffic)](rows: Iterable[R], value: Callable[[R], float]) -> list[tuple[float, float]]:
     return [(row.time, round(value(row), 5)) for row in rows]

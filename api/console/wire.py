@@ -110,7 +110,7 @@ def answer(said: Json) -> Reply:
     return Reply(_line(said), HTTPStatus.OK, "application/json", PRIVATE)
 
 
-def streamed(visit: Visit, parts: AsyncGenerator[Json, None]) -> Reply:
+def streamed(visit: Visit, parts: AsyncGenerator[Json]) -> Reply:
     """Return a reply of one JSON object a line. It may wait, and is no request in flight meanwhile."""
     is_packed = "gzip" in visit.request.headers.get("accept-encoding", "")
 

@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import field
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
@@ -28,6 +28,7 @@ from api.core.quotas import Tally
 from api.core.settings import ApiSettings
 from cluster import update
 from cluster.access.upgrades import needs_upgrade, with_advice
+from cluster.codec import Record
 from cluster.controller import Controller
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
@@ -76,11 +77,11 @@ class Api:
         if self.queues is _NO_QUEUES:
             object.__setattr__(self, "queues", Queues(self.teams))
 
-    def arns(self, kind: type[A]) -> A:
+    def arns[A: Arns](self, kind: type[A]) -> A:
         """Return the ARNs of this process's own region, for what no request names a region for."""
         return kind(self.settings.region, self.settings.account)
 
-    async def list(self, table: update.Table[update.R], starting: str = "") -> dict[str, update.R]:
+    async def list[R: Record](self, table: update.Table[R], starting: str = "") -> dict[str, R]:
         """Return a table's records. Each one that is set aside is logged once."""
 
         def report(error: update.SetAside) -> None:
@@ -90,7 +91,7 @@ class Api:
 
         return await table.list(self.journal, starting, report)
 
-    def local(self, create: Callable[[Api], T]) -> T:
+    def local[T](self, create: Callable[[Api], T]) -> T:
         """Return a service's own state in this process: what ``create`` returned when it was first given."""
         if create not in self._local:
             self._local[create] = create(self)
@@ -99,7 +100,7 @@ class Api:
 
 
 @dataclass(frozen=True, kw_only=True)  # without slots: ``Call[Arns](...)`` fails with them
-class Call(Generic[A]):
+class Call[A: Arns]:
     """One request, checked against its operation's input."""
 
     api: Api
@@ -157,7 +158,7 @@ class Call(Generic[A]):
         """Return a random id of 32 hexadecimal digits."""
         return f"{self.api.rng.getrandbits(128):032x}"
 
-    async def change(self, decide: Decide[T]) -> T:
+    async def change[T](self, decide: Decide[T]) -> T:
         """Offer what ``decide`` returns, and return its other value once the state shows the change.
 
         ``decide(state)`` returns (offer, value); None for an offer says that nothing is to be
@@ -182,7 +183,7 @@ class Call(Generic[A]):
         """As ``change``, where ``decide`` returns only the offer."""
         await self.change(lambda state: (decide(state), None))
 
-    def paginate(
+    def paginate[T](
         self,
         items: Iterable[T],
         key: Callable[[T], str] = str,
@@ -227,7 +228,9 @@ Needs = Callable[[Call[A]], Iterable[Need]]
 """Returns what a call would do, by its parameters and the state, before it does it. Raises ``ApiError``."""
 
 
-def commits(decide: Callable[[Call[A], ClusterState], Offer | None]) -> Callable[[Call[A]], Awaitable[None]]:
+def commits[A: Arns](
+    decide: Callable[[Call[A], ClusterState], Offer | None],
+) -> Callable[[Call[A]], Awaitable[None]]:
     """Make a handler with an empty response of a function that returns the offer, as for ``Call.commit``."""
 
     @wraps(decide)
@@ -248,7 +251,7 @@ class Background:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Service(Generic[A]):
+class Service[A: Arns]:
     """One of AWS's services, as it is served here."""
 
     name: str

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from api.aws import tags
 from api.aws.errors import ApiError
@@ -13,11 +13,10 @@ from api.ec2.filters import PAGE_MAX, Filters, filters_of, refuse_dry_run
 from api.ec2.network import Answer
 from cluster.records.vpcs import NetworkResource
 
-T = TypeVar("T")
 LISTING = "Filters(Name Values) DryRun MaxResults NextToken"
 
 
-def chosen(
+def chosen[T](
     items: Mapping[str, T], names: Iterable[str], missing: Callable[[str], ApiError]
 ) -> Mapping[str, T]:
     """Return the items with these names; without any, all."""
@@ -27,7 +26,7 @@ def chosen(
         raise missing(error.args[0]) from None
 
 
-def listing(
+def listing[T](
     call: Call[Any],
     member: str,
     items: Mapping[str, T],

@@ -85,7 +85,7 @@ def create_nat_gateway(call: Call[Any], network: Network) -> Change:
     subnet, token = network.get(SUBNET, required(call.params, "SubnetId")), call.get("ClientToken")
     name = derived_id(NAT.prefix, f"{subnet.id}/{call.who.name}/{token or call.new_id()}")
     gateway = network.all(NAT).get(name) or NatGateway(
-        **new_fields(call, NAT) | {"id": name},
+        **{**new_fields(call, NAT), "id": name},
         vpc_id=subnet.vpc_id,
         subnet_id=subnet.id,
         allocation_id=_unused_address(call, network, "Resource.AlreadyAssociated").id,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid, shortened
@@ -26,11 +26,10 @@ from cluster.records.vpcs import (
 )
 from cluster.update import SetAside
 
-R = TypeVar("R", bound=NetworkResource)
 Answer = Mapping[str, Any]
 
 
-class ResourceType(NamedTuple, Generic[R]):
+class ResourceType[R: NetworkResource](NamedTuple):
     record: type[R]
     kind: Kind
     name: str
@@ -95,7 +94,7 @@ class Network:
     def zones(self) -> Zones:
         return Zones(self._call.state, self._call.arns.region, regions())
 
-    def all(self, of: ResourceType[R]) -> Mapping[str, R]:
+    def all[R: NetworkResource](self, of: ResourceType[R]) -> Mapping[str, R]:
         if of.kind not in self._by_kind:
             implied = self._implied(of.kind)
             stored = {name: at.record for name, at in self._call.state.records(of.kind).items()}
@@ -107,7 +106,7 @@ class Network:
             return map(default_acl, self.all(VPC).values())
         return map(default_subnet, self.zones.machines) if kind is Kind.SUBNET else BUILT_IN
 
-    def visible(self, of: ResourceType[R]) -> dict[str, R]:
+    def visible[R: NetworkResource](self, of: ResourceType[R]) -> dict[str, R]:
         """A team is shown its own and the operator's, so another team's tags cannot mislead its lookups."""
         who = self._call.who
         sees_all = not who.teams or who.may(Need("synod:DescribeJournal"))
@@ -115,7 +114,7 @@ class Network:
             name: it for name, it in self.all(of).items() if sees_all or not it.team or who.is_member(it.team)
         }
 
-    def get(self, of: ResourceType[R], name: str) -> R:
+    def get[R: NetworkResource](self, of: ResourceType[R], name: str) -> R:
         found = self.all(of).get(name)
         if NAME.fullmatch(name) and (reason := self._call.state.invalid_so_far.get(of.kind.key(name))):
             raise invalid(str(SetAside(of.kind.key(name), reason)))

@@ -41,7 +41,7 @@ def create_route_table(call: Call[Any], network: Network) -> Change:
     vpc, token = network.get(VPC, call.get("VpcId")), call.get("ClientToken")
     name = derived_id(TABLE.prefix, f"{vpc.id}/{call.who.name}/{token or call.new_id()}")
     table = network.all(TABLE).get(name) or RouteTable(
-        **new_fields(call, TABLE) | {"id": name}, vpc_id=vpc.id
+        **{**new_fields(call, TABLE), "id": name}, vpc_id=vpc.id
     )
     return Change([table], {"RouteTable": _shown(call, network, table), "ClientToken": token})
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from api.auth.policy.needs import Need
 from api.auth.policy.tenants import CLUSTER
@@ -49,7 +49,7 @@ def only_teams(call: Call, cluster: str, resource: str = "*") -> tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Finder(Generic[V]):
+class Finder[V]:
     """Finds one kind of resource in a cluster, by name or ARN. INACTIVE ones are found too."""
 
     read: Callable[[EcsArns, str, str], str | None]
@@ -101,7 +101,7 @@ SERVICES = Finder(
 )
 
 
-def found_and_missing(
+def found_and_missing[V](
     results: Iterable[tuple[str, V | None]], failure_of: FailureOf[V] | None = None
 ) -> tuple[list[V], list[Failure]]:
     """Split what a batch call looked up, by ARN, into what it can use and ``failures``."""

@@ -161,7 +161,7 @@ def _machine(call: Call) -> str:
         document = json.loads(call.get("instanceIdentityDocument", "") or "{}")
         found = str(document.get("instanceId", "")) if isinstance(document, dict) else ""
         return found.encode().decode()  # half of a surrogate pair, which JSON can escape, raises
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
 
 

@@ -190,6 +190,6 @@ def retry_after_s(header: str, date: str) -> float:
         if header.isdecimal():
             return min(float(header), RETRY_AFTER_S_MAX)
         seconds = (parsedate_to_datetime(header) - parsedate_to_datetime(date)).total_seconds()
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return 0.0
     return max(0.0, min(seconds, RETRY_AFTER_S_MAX))

@@ -29,7 +29,7 @@ def private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     """Raises ``ValueError`` for anything but a key such as ``new_key`` makes."""
     try:
         key = serialization.load_pem_private_key(pem, None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         key = None
     if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
         raise ValueError("it is not an unencrypted P-256 key")  # noqa: TRY004
@@ -49,7 +49,7 @@ def validity_of(chain: bytes, key: bytes, host: str) -> tuple[float, float]:
 def _is_whole(chain: bytes) -> bool:
     try:
         return len(x509.load_pem_x509_certificates(chain)) == chain.count(b"-----BEGIN")
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return False
 
 
@@ -58,7 +58,7 @@ def certificate_id(chain: bytes) -> str:
     try:
         leaf = x509.load_pem_x509_certificate(chain)
         issuer = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return ""
     serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)  # as in DER
     return (

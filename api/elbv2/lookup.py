@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 
 from api.aws.errors import ApiError, invalid
 from api.core import calls
@@ -17,12 +17,10 @@ from cluster.records import Balancer, Listener, Rule, TargetGroup
 from cluster.state import At, ClusterState
 from journal.offers import Mutation, Offer, Put, prefix_range
 
-T = TypeVar("T")
 Call = calls.Call[Any]
 Answer = Mapping[str, Any]
 Decision = tuple[Sequence[Mutation], Answer]
 Resource = Balancer | Listener | TargetGroup
-N = TypeVar("N", Balancer, TargetGroup)
 
 SERVICE = "elasticloadbalancing"
 PAGE_MAX = 400
@@ -118,14 +116,16 @@ def with_rule(listener: Listener, rule_id: str, rule: Rule | None) -> Listener:
     return replace(listener, rules=tuple(sorted(rules, key=lambda each: each.priority)))
 
 
-def named(call: Call, what: str, existing: Mapping[str, At[N]]) -> list[N]:
+def named[N: (Balancer, TargetGroup)](call: Call, what: str, existing: Mapping[str, At[N]]) -> list[N]:
     """Return the load balancers or target groups in the call's ``Names``; without any, all."""
     if missing := [name for name in call.get("Names", []) if name not in existing]:
         raise ApiError(f"{_in_code(what)}NotFound", f"{what}s '[{', '.join(missing)[:300]}]' not found")
     return [existing[name].record for name in call.get("Names") or existing]
 
 
-def create(call: Call, what: str, new: N, existing: Mapping[str, At[N]], limit: int) -> tuple[list[Put], N]:
+def create[N: (Balancer, TargetGroup)](
+    call: Call, what: str, new: N, existing: Mapping[str, At[N]], limit: int
+) -> tuple[list[Put], N]:
     """Decide on a new load balancer or target group. One with the same settings is returned as it is."""
     if not re.fullmatch(r"(?!-)[A-Za-z0-9-]{1,32}(?<!-)", new.name):
         form = "1 to 32 letters, digits and hyphens, and cannot begin or end with a hyphen"
@@ -163,7 +163,7 @@ def put(record: Resource) -> Put:
     )
 
 
-async def change(call: Call, decide: Callable[[], tuple[Sequence[Mutation], T]]) -> T:
+async def change[T](call: Call, decide: Callable[[], tuple[Sequence[Mutation], T]]) -> T:
     """Make the mutations that ``decide`` returns from ``call.state``, and return its other value.
 
     Each change is conditional on all balancers, listeners and groups, which seldom change. So no two calls
@@ -190,7 +190,7 @@ def changes(decide: Callable[[Call], Decision]) -> calls.Handler[Any]:
     return handler
 
 
-def paged(call: Call, member: str, items: Mapping[str, T], show: Callable[[T], Answer]) -> Answer:
+def paged[T](call: Call, member: str, items: Mapping[str, T], show: Callable[[T], Answer]) -> Answer:
     """Return a page of ``items``, in the order of their keys."""
     found, more = call.paginate(items, most=PAGE_MAX)
     return {member: [show(items[key]) for key in found], **more}

@@ -141,7 +141,7 @@ class Outbox:
             delivered = await courier.deliver(batch)
         except OfferInvalid as error:
             raise Undelivered(str(error), is_final=True) from None
-        except (Undelivered, JournalError):
+        except Undelivered, JournalError:
             raise
         except Exception as error:  # a bug that one event shows must not stop all others
             self._api.log.error("api.bug", exc_info=error)

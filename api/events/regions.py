@@ -11,7 +11,7 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from api.aws.arns import Arns
 from api.events.documents import load
@@ -19,8 +19,6 @@ from api.events.patterns import ANYTHING_BUT
 from api.stream.event import Event, Type
 from cluster.arn import Arn
 from cluster.records.events import Rule
-
-A = TypeVar("A", bound=Arns)
 
 _REGION = re.compile(r'"region":"([^"]*)"')
 """The first match is the envelope's, which precedes the detail."""
@@ -56,7 +54,7 @@ def _with_regions(value: Any, path: tuple[str, ...]) -> Iterator[str]:
             yield value
 
 
-def arns_for(rule: Rule, own: A) -> A:
+def arns_for[A: Arns](rule: Rule, own: A) -> A:
     return replace(own, region=rule.region or own.region)
 
 
@@ -71,7 +69,7 @@ def translated(event: Event, region: str) -> str:
         return text
     try:
         return json.dumps(_moved(json.loads(text), "", region), separators=(",", ":"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text  # it was written past the API's checks, and must not stop the other events
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Generic
 
 from api.ecs.calls import Call
 from api.events import store
+from cluster.codec import Record
 from cluster.records.events import CONNECTIONS, DESTINATIONS, Connection, Destination, sealed_key
-from cluster.update import R, Table, resolved, transact
+from cluster.update import Table, resolved, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.util.lazy import dataclass
@@ -18,7 +18,7 @@ RECORDS_MAX = 300
 
 
 @dataclass(frozen=True, slots=True)
-class Sealed(Generic[R]):
+class Sealed[R: Record]:
     what: str
     table: Table[R]
 

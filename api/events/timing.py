@@ -55,7 +55,7 @@ def next_due(rule: Rule, fired: Fired | None) -> float | None:
     after = max(fired.due_at if fired else 0.0, rule.scheduled_at)
     try:
         due = times(rule.schedule, UTC, _moment(rule.created_at)).after(_moment(after))
-    except (ExpressionInvalid, OverflowError):
+    except ExpressionInvalid, OverflowError:
         return None
     return due.timestamp() if due else None
 

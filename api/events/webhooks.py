@@ -68,7 +68,7 @@ async def post(
                 with suppress(httpx.ConnectError, httpx.ConnectTimeout):
                     return await _post_to(address, endpoint.method, url, headers, body)
             return await _post_to(last, endpoint.method, url, headers, body)
-    except (trio.TooSlowError, httpx.TimeoutException):
+    except trio.TooSlowError, httpx.TimeoutException:
         raise Undelivered("the webhook timed out") from None
     except (httpx.ConnectError, OSError) as error:
         raise Undelivered(f"cannot connect: {_cause(error)}") from None

@@ -7,7 +7,6 @@ is one transaction, which conflicts with any other that changes what it has chec
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 import trio
 
@@ -27,14 +26,13 @@ from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.errors import OfferInvalid, VaultClosed
 
-T = TypeVar("T")
 Source = Journal | Transaction
 
 PRINCIPALS = update.Table(User, user_key, USERS)
 POLICIES = update.Table(ManagedPolicy, Kind.MANAGED_POLICY.key, Kind.MANAGED_POLICY.key())
 
 
-async def transact(call: Call, function: Callable[[Transaction], Awaitable[T]]) -> T:
+async def transact[T](call: Call, function: Callable[[Transaction], Awaitable[T]]) -> T:
     name = call.get("RoleName") or call.get("PolicyName") or read_policy_arn(call.get("PolicyArn")).name
     with translate(OfferInvalid, over_limit, "The change is too large for one transaction: {}"):
         return await update.transact(call.api.journal, function, f"{call.operation} {name}")

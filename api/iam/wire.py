@@ -7,7 +7,7 @@ import hashlib
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from api.aws.actions import mistake_in
@@ -16,7 +16,6 @@ from api.aws.errors import ApiError, shortened
 from api.core import calls
 from api.files.json_text import unique_names
 
-T = TypeVar("T")
 Call = calls.Call[Arns]
 Json = Mapping[str, Any]
 
@@ -88,7 +87,7 @@ def encoded(text: str) -> str:
     return quote(text, safe="")
 
 
-def page(
+def page[T](
     call: Call, member: str, items: Iterable[T], key: Callable[[T], str] = str, *, descending: bool = False
 ) -> Json:
     """Return the response that has one page of ``items`` as ``member``."""

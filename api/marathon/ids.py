@@ -69,7 +69,7 @@ def version_ms(text: str) -> int | None:
     """Return a version as milliseconds since the epoch; None if it is no time."""
     try:
         return (datetime.fromisoformat(text) - _EPOCH) // timedelta(milliseconds=1)
-    except (ValueError, TypeError):  # the latter: it has no time zone
+    except ValueError, TypeError:  # the latter: it has no time zone
         return None
 
 

@@ -83,7 +83,7 @@ class Message:
         value = self.fields.get(name, default)
         try:
             number = math.nan if isinstance(value, bool) else float(value)
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             number = math.nan
         if math.isnan(number):
             raise self._expected(name, "a number")

@@ -93,7 +93,7 @@ async def exactly(call: Call[Arns], need: Need) -> Need:
         secret_id = name.removesuffix(ANY_SUFFIX) if name.endswith(ANY_SUFFIX) else need.resource
         try:
             secret = await find(call, secret_id)
-        except (ApiError, SetAside):
+        except ApiError, SetAside:
             return need
         need = need._replace(resource=arn_of(call, secret))
         if call.who.may(need):
@@ -101,7 +101,7 @@ async def exactly(call: Call[Arns], need: Need) -> Need:
     return need
 
 
-Changed = Callable[[StoredSecret], Change | Awaitable[Change | None]]
+Changed = Callable[[StoredSecret], Change | Awaitable[Change | None] | None]
 
 
 async def change(call: Call[Arns], changed: Changed, *, may_be_deleted: bool = False) -> StoredSecret:

@@ -100,7 +100,7 @@ def read_redrive_policy(text: str) -> tuple[str, int]:
     try:
         policy = json.loads(text)
         name = _queue_in(policy["deadLetterTargetArn"])
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         name = None
     if name is None:
         raise bad_value("RedrivePolicy", "expected a JSON object with a queue's ARN in deadLetterTargetArn")

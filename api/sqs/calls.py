@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
@@ -25,8 +25,6 @@ from cluster.messages.records import (
 from journal.client import OfferRejected
 from journal.errors import OfferInvalid
 from journal.offers import Reason
-
-T = TypeVar("T")
 
 BATCH_MAX = 10
 FULL = "OverLimit"
@@ -73,7 +71,7 @@ def _is_exempt(call: Call[Arns], queue: Queue) -> bool:
     return call.operation == "CreateQueue"
 
 
-async def change(call: Call[Arns], decide: update.Decide[Queues, T]) -> T:
+async def change[T](call: Call[Arns], decide: update.Decide[Queues, T]) -> T:
     """As ``Call.change``, on this process's copy of the queues. Raises ``ApiError``."""
     try:
         return await update.change(
@@ -99,7 +97,7 @@ def within(entry: Entry, name: str, least: int, most: int, default: int) -> int:
     return default if value is None else value
 
 
-def each(read: Callable[[Entry], T], entries: Sequence[Entry]) -> list[T | ApiError]:
+def each[T](read: Callable[[Entry], T], entries: Sequence[Entry]) -> list[T | ApiError]:
     """Return what ``read`` returns or raises for each entry."""
     found: list[T | ApiError] = []
     for entry in entries:

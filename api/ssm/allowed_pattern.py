@@ -43,7 +43,7 @@ async def check(pattern: str, value: str) -> None:
     """Raise ``ApiError`` unless the whole value matches."""
     try:
         is_allowed = allows(pattern, value, Budget())
-    except (BudgetSpent, PatternInvalid):
+    except BudgetSpent, PatternInvalid:
         is_allowed = await _backtrack(pattern, value)
     if not is_allowed:
         raise ApiError(

@@ -95,6 +95,6 @@ def iso(seconds: float, timespec: str = "milliseconds") -> str:
     """Return a time as events have it. One that no calendar has becomes the epoch."""
     try:
         moment = datetime.fromtimestamp(seconds, UTC)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         moment = datetime.fromtimestamp(0, UTC)
     return moment.isoformat(timespec=timespec).replace("+00:00", "Z")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from cluster.kinds import Kind, digest
 from cluster.offers.common import label_of, put_if
@@ -41,7 +41,6 @@ class CompositeView(NamedTuple):
 
 
 AnyView = AlarmView | CompositeView
-V = TypeVar("V", AlarmView, CompositeView)
 
 
 def find_any(state: ClusterState, name: str) -> AnyView | None:
@@ -66,7 +65,9 @@ def by_digest(state: ClusterState, key: str) -> AlarmView | None:
     return _view(AlarmView, Kind.ALARM, state, key)
 
 
-def _view(view: type[V], kind: Kind, state: ClusterState, key: str) -> V | None:
+def _view[V: (AlarmView, CompositeView)](
+    view: type[V], kind: Kind, state: ClusterState, key: str
+) -> V | None:
     """Return the alarm whose keys end so. One that lies under another name's key does not exist."""
     at, known = state.records(kind).get(key), state.records(Kind.ALARM_STATE).get(key)
     if at is None or digest(at.record.name) != key:

@@ -84,7 +84,7 @@ async def ended_attempts(
 
 async def attempt_pages(
     journal: Journal, feed: Feed | Excerpt, cluster: str, job_id: str, step: str, indexes: range
-) -> AsyncGenerator[list[Attempt], None]:
+) -> AsyncGenerator[list[Attempt]]:
     """Yield the attempts of some tasks that were placed, ended or not, by index and number."""
     for start in range(indexes.start, indexes.stop, PAGE_TASKS):
         page = range(start, min(start + PAGE_TASKS, indexes.stop))

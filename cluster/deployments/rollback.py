@@ -48,7 +48,7 @@ async def as_it_ran(journal: Journal, view: ServiceView, definition: str) -> Dep
         return Deployment(id="", task_definition=definition, project_files=files)
 
 
-async def versions_of(journal: Journal, view: ServiceView) -> AsyncGenerator[tuple[Service, Rollout], None]:
+async def versions_of(journal: Journal, view: ServiceView) -> AsyncGenerator[tuple[Service, Rollout]]:
     """Yield a service's records from now backwards. Raises ``RevisionCompacted`` where history ends."""
     assert view.desired is not None
     where = (keys.service(view.cluster, view.name), keys.rollout(view.cluster, view.name))

@@ -255,7 +255,7 @@ def _finite(function: Callable[..., float], *arguments: float | Collection[float
         return math.nan
     try:
         result = float(function(*arguments))
-    except (ArithmeticError, ValueError):
+    except ArithmeticError, ValueError:
         return math.nan
     return result if math.isfinite(result) else math.nan
 

@@ -39,7 +39,7 @@ def restore(history: History, data: bytes) -> int:
     for payload in _payloads(data):
         try:
             _apply(history, msgpack.unpackb(payload))
-        except (ValueError, TypeError, struct.error):
+        except ValueError, TypeError, struct.error:
             continue
         lost -= _HEAD.size + len(payload)
     return lost

@@ -127,5 +127,5 @@ def parse(peer: str, body: bytes, shape: Shape, labels: int) -> tuple[list[Found
             if len(track.labels) != labels or not track.rows or not is_sound:
                 raise ValueError
         return tracks, float(answer["until"])
-    except (ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError):
+    except ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError:
         raise AgentAway("its answer is malformed") from None

@@ -66,7 +66,7 @@ class QueueMetrics:
         try:
             with trio.fail_after(READ_TIMEOUT_S):
                 backlog = await self._backlogs.backlog(queue)
-        except (JournalError, trio.TooSlowError):
+        except JournalError, trio.TooSlowError:
             return Series(complete=False)
         if backlog is None:
             self.depths.pop(queue, None)

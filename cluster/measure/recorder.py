@@ -174,7 +174,7 @@ def _numbers(given: dict[str, str], *names: str) -> Iterator[float]:
     for name in names:
         try:
             number = float(given.pop(name))
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             number = math.nan
         if not abs(number) < 1 << 40:
             raise ValueError(f"{name} must be a number of seconds")

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from cluster.codec import Record
 from cluster.records import Capacity, Claim
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
 from journal.limits import LABEL_BYTES_MAX
 from journal.offers import Adjust, Delete, Mutation, Offer, Put, SetAdd, SetRemove
-
-T = TypeVar("T")
 
 TOGETHER_TASKS_MAX = 50
 """Tasks that ``together`` may place in one offer, of few ports each: the journal limits operations."""
@@ -95,5 +92,5 @@ def label_of(text: str) -> str:
     return text.encode(errors="replace")[:LABEL_BYTES_MAX].decode(errors="ignore")
 
 
-def _unique(items: Iterable[T]) -> tuple[T, ...]:
+def _unique[T](items: Iterable[T]) -> tuple[T, ...]:
     return tuple(dict.fromkeys(items))

@@ -76,7 +76,7 @@ def _command(name: str, text: str) -> tuple[str, ...]:
         raise ValueError(f"label {name} has over {HOOK_CHARACTERS_MAX} characters")
     try:
         words = json.loads(text) if text.lstrip().startswith("[") else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         words = None  # `[ -e file ]` is a command
     if words is None:
         words = ["/bin/sh", "-c", text] if text.strip() else []

@@ -138,6 +138,6 @@ def options_in(label: str) -> ContainerOptions:
     try:
         given = json.loads(label)
         json.dumps(given, ensure_ascii=False).encode()  # JSON can spell half of a surrogate pair
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise RecordInvalid(where, "is not valid JSON") from None
     return ContainerOptions.from_map(given, where)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.records.memberships import Membership
@@ -36,10 +36,8 @@ SEALED = b"events/sealed/"
 DEFAULT_BUS = "default"
 REQUESTS_PER_S_MAX = 300
 
-R = TypeVar("R", bound=Record)
 
-
-def readable(kind: type[R], value: bytes | None) -> R | None:
+def readable[R: Record](kind: type[R], value: bytes | None) -> R | None:
     """Return a record. One that breaks its form counts as absent, as in ``ClusterState``."""
     try:
         return kind.unpack(value) if value else None
@@ -148,7 +146,7 @@ class Entry(Record):
     def problem(self) -> str | None:
         try:
             is_object = isinstance(json.loads(self.detail, parse_int=str), dict)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             is_object = False
         return None if is_object and self.detail.isprintable() else "detail is not a JSON object on one line"
 

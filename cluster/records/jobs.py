@@ -264,7 +264,7 @@ class Job(Record):
             try:
                 packed = zlib.decompressobj().decompress(base64.b64decode(value["steps"]), STEPS_BYTES_MAX)
                 value = {**value, "steps": msgpack.unpackb(packed)}
-            except (ValueError, TypeError, zlib.error, msgpack.UnpackException):
+            except ValueError, TypeError, zlib.error, msgpack.UnpackException:
                 raise RecordInvalid(where, "steps: expected a list, or one that is compressed") from None
         return super(Job, cls).from_map(value, where)  # ``slots`` makes another class
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import TypeVar
 
 from cluster.records import (
     ClusterStatus,
@@ -19,8 +18,6 @@ from cluster.records import (
     RolloutState,
     ServiceStatus,
 )
-
-S = TypeVar("S", bound=StrEnum)
 
 TASK_LAST: Mapping[LastStatus | None, frozenset[LastStatus]] = {
     None: frozenset({LastStatus.PENDING, LastStatus.RUNNING, LastStatus.STOPPED}),
@@ -81,12 +78,12 @@ class IllegalTransition(ValueError):
     """A change of status that the tables do not have."""
 
 
-def may_become(table: Mapping[S | None, frozenset[S]], old: S | None, new: S) -> bool:
+def may_become[S: StrEnum](table: Mapping[S | None, frozenset[S]], old: S | None, new: S) -> bool:
     """Say whether ``new`` may stand where ``old`` stood."""
     return old == new or new in table[old]
 
 
-def check(table: Mapping[S | None, frozenset[S]], old: S | None, new: S, what: str) -> None:
+def check[S: StrEnum](table: Mapping[S | None, frozenset[S]], old: S | None, new: S, what: str) -> None:
     """Raise ``IllegalTransition`` unless ``new`` may stand where ``old`` stood."""
     if not may_become(table, old, new):
         raise IllegalTransition(f"{what} is {old}, and cannot become {new}")

@@ -10,7 +10,7 @@ import json
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from cluster.records import Capacity, ContainerInstance, DeploymentRollout, Service, Tag, TaskDefinition
 from cluster.state import ClusterState, Counts, InstanceView, ServiceView, TaskView
@@ -23,8 +23,6 @@ STEPS_MAX = 200_000_000
 """Instructions of SQLite's machine: some seconds."""
 VALUE_BYTES_MAX = 10_000_000
 _STEPS_AT_ONCE = 100_000
-
-T = TypeVar("T")
 
 
 class SqlInvalid(ValueError):
@@ -111,7 +109,7 @@ def _why(error: Exception, steps: int) -> str:
 # -- tables ----------------------------------------------------------------------------
 
 
-class _Table(Generic[T]):
+class _Table[T]:
     """``rows`` yields what each row is made from. A column is its type, and its value for one of these."""
 
     def __init__(

@@ -46,7 +46,7 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
         defined = TaskDefinition.unpack(definition)
         if defined.registered_by == TAKEN_IN:  # in the place of one that was deleted
             return f"the definition of task {at.task} was entered by an agent"
-    except (RecordInvalid, keys.NameInvalid):
+    except RecordInvalid, keys.NameInvalid:
         return f"the record of task {at.task} cannot be read"
     role = task_role(task, defined)
     if role and name == role_secret_key(role):

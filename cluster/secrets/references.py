@@ -217,7 +217,7 @@ def text_of(value_from: str, value: bytes) -> str:
         return text
     try:
         parts: Any = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         parts = None
     if not isinstance(parts, dict):
         raise SecretMissing(f"the secret {value_from} is not a JSON object, so it has no key {key}")

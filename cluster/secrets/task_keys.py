@@ -59,9 +59,10 @@ class Session(NamedTuple):
 def read_token(token: str) -> Session | None:
     """Return what a token says; None: it is none."""
     try:
-        role, cluster, task, expires = base64.urlsafe_b64decode(token.encode()).decode("ascii").split(" ")
+        text = base64.b64decode(token, altchars=b"-_", ignorechars=b"").decode("ascii")
+        role, cluster, task, expires = text.split(" ")
         session = Session(role, cluster, task, int(expires[:12]))
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None
     return session if session.token == token else None
 

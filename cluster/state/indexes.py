@@ -9,15 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from sortedcontainers import SortedSet
 
 from journal.util.lazy import dataclass
-
-M = TypeVar("M", bound="str | tuple[str, str] | tuple[str, int]")
-K = TypeVar("K")
-T = TypeVar("T")
 
 Label = tuple[str, ...]
 
@@ -26,7 +22,7 @@ PAGE_MAX = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class Page(Generic[T]):
+class Page[T]:
     """A part of a listing."""
 
     items: tuple[T, ...]
@@ -34,12 +30,12 @@ class Page(Generic[T]):
     """Whether anything comes after the last one."""
 
 
-def page_of(items: Iterable[T], limit: int) -> Page[T]:
+def page_of[T](items: Iterable[T], limit: int) -> Page[T]:
     taken = tuple(islice(items, limit + 1))
     return Page(taken[:limit], more=len(taken) > limit)
 
 
-class Index(Generic[M]):
+class Index[M: str | tuple[str, str] | tuple[str, int]]:
     """Which members have which labels.
 
     A label's members are sorted when somebody first asks for them, and kept in order from then
@@ -114,7 +110,7 @@ class Index(Generic[M]):
             if all(member in members for members in others):
                 yield member
 
-    def page(
+    def page[T](
         self,
         labels: Iterable[Label],
         after: M | None,
@@ -130,7 +126,7 @@ class Index(Generic[M]):
         return page_of((item for item in made if item is not None), limit)
 
 
-def put_in(into: dict[K, T], key: K, value: T | None) -> None:
+def put_in[K, T](into: dict[K, T], key: K, value: T | None) -> None:
     """Set a key of a table, or with None delete it."""
     if value is None:
         into.pop(key, None)
@@ -138,7 +134,7 @@ def put_in(into: dict[K, T], key: K, value: T | None) -> None:
         into[key] = value
 
 
-def put_within(into: dict[K, Any], outer: K, key: object, value: object, new: type = dict) -> None:
+def put_within[K](into: dict[K, Any], outer: K, key: object, value: object, new: type = dict) -> None:
     """Set or delete in a table of tables, and leave no empty one."""
     inner = into.get(outer)
     if inner is None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import field
 from enum import StrEnum
-from typing import Generic, TypeVar
 
 from sortedcontainers import SortedDict
 
@@ -31,8 +30,6 @@ from cluster.records.tasks import is_machine_end
 from journal.types import Revision
 from journal.util.lazy import dataclass
 
-R = TypeVar("R", bound=Record)
-
 
 class Phase(StrEnum):
     """Where a task is in its life: what is observed of it and what is desired, in one word."""
@@ -45,7 +42,7 @@ class Phase(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class At(Generic[R]):
+class At[R: Record]:
     """A record, and the revision that wrote it."""
 
     record: R

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
 
 import trio
 
 from journal.errors import JournalError, Unavailable
-
-T = TypeVar("T")
 
 
 class Background:
@@ -37,7 +34,7 @@ class Background:
         self._nursery.start_soon(run)
 
 
-class OrderedCalls(Generic[T]):
+class OrderedCalls[T]:
     """Runs each call in a task of its own, and passes its result to a callback. The calls start in order."""
 
     def __init__(self, nursery: trio.Nursery) -> None:

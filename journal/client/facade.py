@@ -11,21 +11,23 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, wraps
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
 import trio
 
 from journal.client.journal import Journal, Timeout
 from journal.client.portal import Portal
 from journal.client.reads import Pages, Reads
-from journal.client.tails import E, Tail
+from journal.client.tails import Tail
 from journal.client.transactions import Transaction, transact
 from journal.types import Revision
 
 if TYPE_CHECKING:
+    from journal.client import SnapshotPage
     from journal.client.replica import Listener, Replica
     from journal.client.router import Counters
     from journal.commits import Commit
+    from journal.connection import TailMessage
     from journal.security.credentials import Credentials
     from journal.snapshots.serve import SnapshotPart
     from journal.versions import Record
@@ -35,7 +37,7 @@ T = TypeVar("T")
 R = TypeVar("R", covariant=True)
 
 
-def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+def finish[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends (it may block the thread), and return its result."""
     try:
         coroutine.send(None)
@@ -54,7 +56,7 @@ class Awaiting:
     """Mixin for the classes of ``journal.aio``: their methods return a coroutine to await."""
 
     @staticmethod
-    def _finish(coroutine: T) -> T:
+    def _finish[T](coroutine: T) -> T:
         return coroutine
 
 
@@ -69,7 +71,9 @@ class Method(Protocol[P, R]):
     def __get__(self, facade: Awaiting, owner: Any = None, /) -> Callable[P, Coroutine[Any, Any, R]]: ...
 
 
-def blocking_or_async(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
+def blocking_or_async[**P, T](
+    function: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Method[P, T]:
     """Wrap a coroutine method so that it blocks under ``journal.sync``; ``journal.aio`` awaits it."""
 
     @wraps(function)
@@ -79,7 +83,7 @@ def blocking_or_async(function: Callable[Concatenate[Any, P], Coroutine[Any, Any
     return cast("Method[P, T]", method)
 
 
-def _remote(function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
+def _remote[**P, T](function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
     @wraps(function)
     async def method(self: Facade, /, *args: P.args, **kwargs: P.kwargs) -> T:
         # By name, because a test may have wrapped the method of this client to record it.
@@ -88,7 +92,7 @@ def _remote(function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]])
     return blocking_or_async(method)
 
 
-def _offering(
+def _offering[**P, T](
     function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]],
     implementation: Callable[..., Coroutine[Any, Any, T]] | None = None,
 ) -> Method[P, T]:
@@ -188,7 +192,7 @@ class _RemoteReads:
         return partial(self._portal.run, thread, getattr(thread.journal._reads, name))
 
 
-class TailFacade(Generic[E]):
+class TailFacade[E: TailMessage | SnapshotPage]:
     """Base class of ``SyncTail`` and ``AsyncTail``."""
 
     def __init__(self, tail: Tail[E], portal: Portal) -> None:

@@ -18,7 +18,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, overload
 
 import trio
 
@@ -62,7 +62,6 @@ if TYPE_CHECKING:
     from journal.status import Activity, NodeMember, NodeStatus
     from journal.versions import Record
 
-T = TypeVar("T")
 
 CLOSE_TIMEOUT_S = 2.0
 
@@ -178,7 +177,7 @@ class Journal:
 
         return await self._router.anywhere(call, timeout)
 
-    async def transact(
+    async def transact[T](
         self,
         function: Callable[[Transaction], Awaitable[T]],
         *,
@@ -419,7 +418,7 @@ class Journal:
         with trio.CancelScope(shield=True):
             try:
                 await self.offer(Offer((LeaseRevoke(lease.id),)), timeout_s=CLOSE_TIMEOUT_S)
-            except (JournalError, OfferRejected, OfferUnknown):
+            except JournalError, OfferRejected, OfferUnknown:
                 pass
 
     # -- secrets ----------------------------------------------------------------------------
@@ -462,7 +461,7 @@ class Journal:
         """Tell the node at ``endpoint`` that this process is alive; return the node's status and clock."""
         return await self._at_node(endpoint, lambda node: node.heartbeat(heartbeat), self._timeout(timeout_s))
 
-    async def _at_node(
+    async def _at_node[T](
         self, endpoint: str, call: Callable[[Connection], Awaitable[T]], timeout: float | None
     ) -> T:
         with trio.move_on_after(float("inf") if timeout is None else timeout):
@@ -531,7 +530,7 @@ class Journal:
 
         return await call_leader(self._router, call, self._timeout(timeout_s), repeat=True)
 
-    def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> AsyncGenerator[SnapshotPart, None]:
+    def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> AsyncGenerator[SnapshotPart]:
         """Yield a consistent copy of the whole key space in parts, from one node; close it after use
         (``contextlib.aclosing``). ``timeout_s`` limits finding a node; each part has a timeout of its own.
         Raises ``Unavailable`` if it is interrupted: start again."""

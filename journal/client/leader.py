@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
@@ -11,10 +10,8 @@ from journal.client.router import Router
 from journal.connection import Connection, NotSent
 from journal.errors import NotLeader, Overloaded, Unavailable
 
-T = TypeVar("T")
 
-
-async def call_leader(
+async def call_leader[T](
     router: Router,
     call: Callable[[Connection], Awaitable[T]],
     timeout_s: float | None,
@@ -29,7 +26,7 @@ async def call_leader(
         while True:
             try:
                 return await router.at_leader(call, attempt_s)
-            except (NotLeader, NotSent):
+            except NotLeader, NotSent:
                 if router.closed:
                     raise
             except Overloaded as error:

@@ -155,7 +155,7 @@ class Lease:
                 await trio.sleep(delay)
                 try:
                     await self._renew(interval)
-                except (LeaseNotFound, WrongCluster):
+                except LeaseNotFound, WrongCluster:
                     break
                 except JournalError as error:
                     log.info("lease %d could not be renewed yet: %s", self.id, error)

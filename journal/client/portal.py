@@ -26,7 +26,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, TypedDict
 
 import outcome
 import trio
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from journal.security.credentials import Credentials
     from journal.types import Revision
 
-T = TypeVar("T")
 
 CLOSE_TIMEOUT_S = 5.0
 """Maximum wait at interpreter exit for each client that was not closed."""
@@ -297,19 +296,19 @@ class Portal(ABC):
         self._latest.stop()
         return self._latest
 
-    async def call(self, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any) -> T:
+    async def call[T](self, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any) -> T:
         """Run ``function(journal, ...)`` in this process's client."""
         thread = self.thread
         return await self.run(thread, function, thread.journal, *args, **kwargs)
 
-    async def run(
+    async def run[T](
         self, thread: ClientThread, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any
     ) -> T:
         """Run ``function`` in the client's thread; cancel it if the caller is cancelled or interrupted.
         Raises ``LeaseLost`` inside a ``with`` block, such as a lock's, that a lost lease would cancel."""
         return await self.unguarded(thread, partial(function, *args, **kwargs), self._around(thread))
 
-    async def unguarded(
+    async def unguarded[T](
         self, thread: ClientThread, function: Callable[[], Awaitable[T]], around: Sequence[Block[Any]] = ()
     ) -> T:
         return await self._hand_over(thread, _TaskCall(function, around))
@@ -324,7 +323,7 @@ class Portal(ABC):
         thread.check_usable()
         return [block for block in _entered.get() if block.thread is thread and block.encloses_caller(self)]
 
-    async def _hand_over(self, thread: ClientThread, call: _Call[T]) -> T:
+    async def _hand_over[T](self, thread: ClientThread, call: _Call[T]) -> T:
         if thread.is_current:
             raise RuntimeError(
                 "a condition or listener runs in the client's thread, and cannot call the client"
@@ -340,7 +339,7 @@ class Portal(ABC):
         return call.result.unwrap()
 
 
-class _Call(ABC, Generic[T]):
+class _Call[T](ABC):
     """A call from another thread, which runs in the client's thread and then wakes its caller."""
 
     def __init__(self, around: Sequence[Block[Any]]) -> None:
@@ -377,7 +376,7 @@ class _Call(ABC, Generic[T]):
         self.wake()
 
 
-class _TaskCall(_Call[T]):
+class _TaskCall[T](_Call[T]):
     """A call of a coroutine function, which runs as a task."""
 
     def __init__(self, function: Callable[[], Awaitable[T]], around: Sequence[Block[Any]]) -> None:
@@ -440,7 +439,7 @@ _entered: ContextVar[tuple[Block[Any], ...]] = ContextVar("journal.client.portal
 """The ``with`` blocks around the caller that hold a lease, and are cancelled if it is lost."""
 
 
-class Block(Generic[T]):
+class Block[T]:
     """Adapts a context manager of the trio client, such as a lock, to a ``with`` block in another thread.
 
     One task in the client's thread enters and exits the manager, as cancel scopes require. If the lease is

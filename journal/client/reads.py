@@ -11,7 +11,6 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 import trio
 
@@ -30,8 +29,6 @@ from journal.connection import (
 from journal.errors import InvalidRequest, ProtocolViolation, RevisionInFuture
 from journal.types import Revision
 from journal.versions import Record
-
-T = TypeVar("T")
 
 PAGE_KEYS_MAX = 10_000
 PAGE_BYTES_MIN, PAGE_BYTES_MAX = 32 * 1024, 2**30
@@ -144,7 +141,7 @@ class Reads:
 
         return await self._anywhere(call, timeout_s, level)
 
-    async def _anywhere(
+    async def _anywhere[T](
         self, call: Callable[[Connection], Awaitable[T]], timeout_s: float | None, level: Consistency
     ) -> T:
         is_linearizable = level.level is Level.LINEARIZABLE

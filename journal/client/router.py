@@ -30,7 +30,7 @@ import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
@@ -69,8 +69,6 @@ if TYPE_CHECKING:
     from journal.security.credentials import Credentials
 
 log = logging.getLogger("journal.client")
-
-T = TypeVar("T")
 
 
 CLIENT_ID_BYTES = 16
@@ -385,7 +383,7 @@ class Router:
 
     # -- the leader -----------------------------------------------------------------
 
-    async def at_leader(
+    async def at_leader[T](
         self, call: Callable[[Connection], Awaitable[T]], timeout_s: float, *, is_urgent: bool = False
     ) -> T:
         """Make one attempt of ``call`` at the presumed leader, and update the routing from the result.
@@ -709,7 +707,7 @@ class Router:
         for scope, endpoint in self._tail_endpoints.items():
             scope.deadline = math.inf if endpoint == self.home else min(scope.deadline, due)
 
-    async def anywhere(
+    async def anywhere[T](
         self,
         call: Callable[[Connection], Awaitable[T]],
         timeout_s: float | None,
@@ -768,7 +766,7 @@ class Router:
             f"no node answered{within}; last error: {error or f'{endpoint} had not answered yet'}"
         ) from error
 
-    async def _read_extending_deadlines(
+    async def _read_extending_deadlines[T](
         self,
         call: Callable[[Connection], Awaitable[T]],
         connection: Connection,

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-def run(async_main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+def run[T](async_main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     """Run ``async_main`` like ``trio.run``, with gRPC in the same thread; return or raise what it does.
 
     This matters only with ``SYNOD_TRANSPORT=grpcio``. Under a plain ``trio.run``, grpcio's asyncio loop has a

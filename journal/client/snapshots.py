@@ -30,7 +30,7 @@ class SnapshotReader:
         self._view = router.rng.getrandbits(62) + 1
         self._connection: Connection
 
-    async def parts(self) -> AsyncGenerator[SnapshotPart, None]:
+    async def parts(self) -> AsyncGenerator[SnapshotPart]:
         part = None
         while part := await self.after(part):
             yield part

@@ -23,7 +23,7 @@ import math
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
@@ -69,10 +69,7 @@ class SnapshotPage:
     last: bool
 
 
-E = TypeVar("E", bound="TailMessage | SnapshotPage")
-
-
-class Tail(Generic[E]):
+class Tail[E: TailMessage | SnapshotPage]:
     """An asynchronous iterator over the history: ``TailMessage``s, and ``SnapshotPage``s if requested. A
     message may cover revisions but hold no commits, so that a reader of few keys still sees progress."""
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import field
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -40,7 +40,6 @@ from journal.util.lazy import dataclass
 if TYPE_CHECKING:
     from journal.versions import Record
 
-T = TypeVar("T")
 
 RETRIED = frozenset({Reason.READ, Reason.RANGE, Reason.COMPACTED, Reason.FUTURE})
 """Rejection reasons that mean stale reads, so that a rerun may commit. Other reasons, such as a value out of
@@ -196,7 +195,7 @@ def new_transaction(reads: Reads, timeout_s: float | None, label: str) -> Transa
     return Transaction(reads, LINEARIZABLE, timeout_s, label)
 
 
-async def transact(
+async def transact[T](
     router: Router,
     reads: Reads,
     submit: Callable[..., Awaitable[Revision]],

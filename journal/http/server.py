@@ -156,7 +156,7 @@ class HttpServer:
                 await connection.enter(entering, self._door, self._log)
             while await self._exchange(connection):
                 pass
-        except (trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError:
             pass  # the client disconnected or does not use HTTP: not worth logging
         except Exception as error:  # a bug closes only this connection
             self._log.error("http.bug", exc_info=error)

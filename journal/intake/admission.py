@@ -33,7 +33,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import field, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from journal.entries import pack_offers
 from journal.errors import JournalError, Overloaded
@@ -63,7 +63,6 @@ from journal.status import CONFLICTS_KEPT, Conflict
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
 
-T = TypeVar("T")
 Reply = Callable[[list[Verdict] | JournalError], None]
 
 RETRY_AFTER_MS = 50
@@ -659,7 +658,7 @@ def _revoked_by(raw: RawBatch) -> Sequence[int]:
     return [mutation[1] for offer in raw.offers for mutation in offer[6] if mutation[0] == LEASE_REVOKE]
 
 
-def _within(steps: Steps[T], work_max: int) -> T | None:
+def _within[T](steps: Steps[T], work_max: int) -> T | None:
     """Advance ``steps`` for up to ``work_max`` of work. Return their result, or None if unfinished."""
     work = 0
     try:

@@ -12,16 +12,13 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Hashable
-from typing import Generic, TypeVar
 
 from journal.intake.rewrites import RangeCheck, RawOffer
 from journal.offers import Rejected
 from journal.space import Space
 
-T = TypeVar("T")
 
-
-class SetAside(Generic[T]):
+class SetAside[T]:
     """For each client that is set aside, the part of a batch whose offer is checked, and the later parts."""
 
     def __init__(self, space: Space) -> None:

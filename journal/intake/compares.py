@@ -106,5 +106,5 @@ def _holds(key: bytes, start: bytes, end: bytes, space: Space) -> bool:
         if rest is not None or field not in Record._fields:
             return False
         return all(map(Test(field, relation, operand).passes, records or [None])) is result
-    except (ValueError, TypeError, LookupError):  # any client may send such keys
+    except ValueError, TypeError, LookupError:  # any client may send such keys
         return False

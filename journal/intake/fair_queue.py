@@ -16,9 +16,7 @@ import itertools
 from collections import deque
 from collections.abc import Callable
 from math import inf
-from typing import Final, Generic, NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import Final, NamedTuple
 
 WINDOW_S: Final = 2.5
 """The congestion window is the bytes committed in this many recent seconds. This must exceed the commit
@@ -43,7 +41,7 @@ def is_disk_bound_commit(commit_s: float, sync_s: float, syncs: int = 2) -> bool
     return commit_s <= (syncs + 0.1) * min(sync_s, SYNC_S_MAX)
 
 
-class _Waiting(NamedTuple, Generic[T]):
+class _Waiting[T](NamedTuple):
     finish: float
     """The batch's virtual finish time, as in weighted fair queueing."""
     number: int
@@ -52,7 +50,7 @@ class _Waiting(NamedTuple, Generic[T]):
     batch: T
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """Client batches held back while too many bytes are unanswered, and released fairly among clients."""
 
     def __init__(self) -> None:

@@ -25,7 +25,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from hashlib import sha256
 from math import ceil
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgpack
 
@@ -63,7 +63,6 @@ DELETE_BYTES: Final = 5
 
 _MARK: Final = b"the leader rewrote this offer: "
 
-T = TypeVar("T")
 RawOffer = tuple[Any, ...]
 Ranges = Sequence[Sequence[bytes]]
 
@@ -284,7 +283,7 @@ def _with_same_verdict(
     return cut if verdict == replace(rejected, where=f"mutations[{origin}]") else mutations
 
 
-def _bounded(steps: Steps[T], work_max: int) -> Steps[tuple[T | None, int]]:
+def _bounded[T](steps: Steps[T], work_max: int) -> Steps[tuple[T | None, int]]:
     """Run ``steps``; return (their result, or None if they take more than ``work_max``, their work)."""
     work = 0
     try:

@@ -66,7 +66,7 @@ def effective_retention(
 def _fields(record: bytes) -> dict[str, float]:
     try:
         fields = json.loads(record)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if type(fields) is not dict:
         raise ValueError("expected a JSON object")

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from journal.paxos.config import DiskState
 from journal.paxos.messages import Reached
 from journal.types import NodeId, Slot
 
-T = TypeVar("T")
 
-
-class _Alias(Generic[T]):
+class _Alias[T]:
     """A descriptor that forwards an old ``Paxos`` attribute to a ``disk_state`` field or a private one."""
 
     def __init__(self, name: str) -> None:

@@ -5,12 +5,10 @@ from __future__ import annotations
 import gc
 import signal
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from structlog.typing import FilteringBoundLogger
-
-T = TypeVar("T")
 
 CYCLES_INTERVAL_S = 60.0
 _BUFFER_BYTES_MAX = 16 * 1024 * 1024
@@ -48,7 +46,7 @@ async def on_signal(
             stop()
 
 
-async def unless_signalled(
+async def unless_signalled[T](
     event: str, work: Callable[[], Awaitable[T]], log: FilteringBoundLogger
 ) -> T | None:
     """Return the result of ``work``, or None after SIGTERM or SIGINT, which cancel it.

@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -62,14 +61,11 @@ class ProgramOptions:
         return self.access()
 
 
-Options = TypeVar("Options", bound=ProgramOptions)
-
-
 class Refused(Exception):
     """The program cannot start as it was configured; the message says why."""
 
 
-def run_with(
+def run_with[Options: ProgramOptions](
     name: str,
     options: Options,
     main: Callable[[Options], Awaitable[None]],

@@ -44,7 +44,7 @@ class Block(Protocol[P, T]):
     ) -> AbstractContextManager[T]: ...
 
 
-def call(recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> Call[P, T]:
+def call[**P, T](recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> Call[P, T]:
     """Make a coroutine function for the trio client callable with the asyncio and blocking clients too."""
 
     @wraps(recipe)
@@ -56,7 +56,7 @@ def call(recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> C
     return cast("Call[P, T]", either)
 
 
-def block(recipe: Callable[Concatenate[Journal, P], AsyncIterator[T]]) -> Block[P, T]:
+def block[**P, T](recipe: Callable[Concatenate[Journal, P], AsyncIterator[T]]) -> Block[P, T]:
     """Turn an asynchronous generator that yields once into a context manager for all three clients."""
     manager = asynccontextmanager(recipe)
 

@@ -76,7 +76,7 @@ def _folded(storage: Storage) -> Slot:
         state = read_state(storage)
         if state is not None:
             return state.applied
-    except (RecordDamaged, DataFolderError):
+    except RecordDamaged, DataFolderError:
         pass
     # An outcome is written in the same batch as the state record that marks its slot as folded.
     for key, stored in storage.iterate(OUTCOME, family_end(OUTCOME), reverse=True):

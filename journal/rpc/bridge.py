@@ -27,7 +27,7 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import outcome
 import sniffio
@@ -35,7 +35,6 @@ import trio
 
 from journal.errors import Unavailable
 
-T = TypeVar("T")
 _log = logging.getLogger("synod.bridge")
 
 _here = threading.local()  # .side: the AsyncioSide of a guest run in this thread
@@ -63,7 +62,7 @@ class AsyncioSide:
         except RuntimeError as error:
             raise Unavailable(f"the gRPC loop is closed: {error}") from None
 
-    async def run(self, function: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
+    async def run[T](self, function: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
         """Run an asyncio coroutine from trio and return its result or raise its exception.
 
         Cancelling the trio side cancels the asyncio task and waits for it to finish, so no task
@@ -108,7 +107,7 @@ class AsyncioSide:
         return result.unwrap()
 
 
-def _outcome_of(task: asyncio.Task[T]) -> outcome.Outcome[T]:
+def _outcome_of[T](task: asyncio.Task[T]) -> outcome.Outcome[T]:
     """Retrieve a finished task's outcome, so that asyncio never logs its exception as unretrieved."""
     if task.cancelled():
         return outcome.Error(asyncio.CancelledError())
@@ -132,7 +131,7 @@ def _guest_token() -> trio.lowlevel.TrioToken | None:
     return token
 
 
-def run_guest(async_main: Callable[..., Awaitable[T]], *arguments: Any, inline: bool = True) -> T:
+def run_guest[T](async_main: Callable[..., Awaitable[T]], *arguments: Any, inline: bool = True) -> T:
     """Run a trio main function as the guest of an asyncio loop, and return its result.
 
     Unless the main function handles SIGINT itself, Ctrl-C cancels it and raises
@@ -142,7 +141,7 @@ def run_guest(async_main: Callable[..., Awaitable[T]], *arguments: Any, inline: 
     return asyncio.run(_host(async_main, arguments, inline)).unwrap()
 
 
-async def _host(
+async def _host[T](
     async_main: Callable[..., Awaitable[T]], arguments: tuple[Any, ...], inline: bool
 ) -> outcome.Outcome[T]:
     loop = asyncio.get_running_loop()

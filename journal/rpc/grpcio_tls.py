@@ -82,7 +82,7 @@ def server_certificate(target: str) -> bytes | None:
             for socket_reference in subchannel["subchannel"].get("socketRef", ()):
                 connected = json.loads(cygrpc.channelz_get_socket(int(socket_reference["socketId"])))
                 return base64.b64decode(connected["socket"]["security"]["tls"]["remoteCertificate"])
-    except (StopIteration, KeyError, ValueError):  # the connection has closed meanwhile
+    except StopIteration, KeyError, ValueError:  # the connection has closed meanwhile
         pass
     return None
 

@@ -176,7 +176,7 @@ def _fields(place: bytes, value: bytes) -> Iterator[dict[str, Any]]:
     """Yield a record's fields, turning parse errors in the block into ``InvalidRequest``."""
     try:
         yield json.loads(value)
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, OverflowError, RecursionError:
         raise InvalidRequest(
             place.decode(), f"holds {value[:60]!r}, which is not a valid record of this kind"
         ) from None

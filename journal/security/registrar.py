@@ -106,7 +106,7 @@ class Registrar:
             expires_s = int(parsed.not_valid_after_utc.timestamp())
             who = parse_identity(uri)
             return who, Issued(parsed.serial_number, authority, expires_s, grant=who.grant)
-        except (ValueError, x509.ExtensionNotFound, InvalidRequest):
+        except ValueError, x509.ExtensionNotFound, InvalidRequest:
             return None
 
     def read(self, certificate: bytes, serial: int) -> tuple[list[str], str]:
@@ -132,7 +132,7 @@ class Registrar:
 def _is_issued_by(certificate: x509.Certificate, authority: Authority) -> bool:
     try:
         certificate.verify_directly_issued_by(authority.certificate)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

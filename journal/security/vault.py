@@ -142,7 +142,7 @@ class Vault:
             raise VaultClosed(f"it was encrypted with the key {key!r}, which is not in {self._path}")
         try:
             return cipher.decrypt(sealed[end : end + _NONCE_BYTES], sealed[end + _NONCE_BYTES :], name)
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise InvalidRequest("sealed", f"was not encrypted for {name!r}, or is damaged") from None
 
     def _refresh(self) -> None:

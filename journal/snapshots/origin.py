@@ -27,5 +27,5 @@ def read_origin(folder: Path) -> Origin | None:
     try:
         fields = json.loads((folder / ORIGIN).read_bytes())
         return Origin(str(fields["cluster"]), int(fields["revision"]))
-    except (OSError, ValueError, TypeError, KeyError, OverflowError):
+    except OSError, ValueError, TypeError, KeyError, OverflowError:
         return None

@@ -66,7 +66,7 @@ def _read_piece(reader: Reader, copy: Copy, stored_key: bytes) -> dict[bytes, St
     try:
         revision, keys, payloads = msgpack.unpackb(verify_checksum(stored_key, reader.get(stored_key) or b""))
         records = plain.parse_all(keys, payloads) if revision == copy.revision else {}
-    except (RecordDamaged, ValueError, TypeError):
+    except RecordDamaged, ValueError, TypeError:
         return {}
     for key in copy.outdated.intersection(records) if copy.outdated else ():
         del records[key]

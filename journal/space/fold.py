@@ -22,7 +22,7 @@ in Schwarzkopf et al., "Omega" (2013), section 3.4.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgpack
 
@@ -80,8 +80,6 @@ from journal.storage.state import State, read_state
 from journal.types import Revision, Slot
 from journal.util.lazy import dataclass
 from journal.versions import Record
-
-T = TypeVar("T")
 
 CACHE_BYTES_MAX: Final = 384 * 1024 * 1024
 """Limit on the payload bytes of cached records. Python adds about 350 bytes of overhead per record."""
@@ -698,7 +696,7 @@ class Space:
         return self.versions.live.writes(self.revision)
 
 
-def _without(repeated: set[int], decided: list[T]) -> list[T]:
+def _without[T](repeated: set[int], decided: list[T]) -> list[T]:
     """Return ``decided``, which has one item per offer of a batch, without the ``repeated`` offers."""
     return [item for index, item in enumerate(decided) if index not in repeated] if repeated else decided
 

@@ -145,7 +145,7 @@ def _members_of(fields: dict[Any, Any], field: str) -> list[Any]:
 def _unpack_map(value: bytes) -> dict[Any, Any]:
     try:
         fields = msgpack.unpackb(value, strict_map_key=False)
-    except (ValueError, TypeError, OverflowError, msgpack.UnpackException, RecursionError):
+    except ValueError, TypeError, OverflowError, msgpack.UnpackException, RecursionError:
         raise Refused(Reason.TYPE) from None
     if type(fields) is not dict:
         raise Refused(Reason.TYPE)
@@ -155,7 +155,7 @@ def _unpack_map(value: bytes) -> dict[Any, Any]:
 def _pack_map(fields: dict[Any, Any]) -> bytes:
     try:
         packed: bytes = msgpack.packb(fields)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         # What was decoded can be packed, except for oddities such as a timestamp out of range.
         raise Refused(Reason.TYPE) from None
     return _bounded(packed)

@@ -8,12 +8,11 @@ put (``plain``): 1.5 us to validate, 5 to 10 us to fold. The figures were measur
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from journal.offers import ADJUST, DELETE_RANGE, LEASE_REVOKE, PUT, SET_ADD, SET_REMOVE
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[int, None, T]
+type Steps[T] = Generator[int, None, T]
 """Incremental work: a generator that yields the cost of each step and returns the final result."""
 
 PLAIN: Final = 1
@@ -50,7 +49,7 @@ def work_of(offer: Sequence[Any]) -> int:
     return work
 
 
-def run_to_completion(steps: Steps[T]) -> T:
+def run_to_completion[T](steps: Steps[T]) -> T:
     """Run an incremental computation without pausing, and return its result."""
     try:
         while True:

@@ -16,9 +16,7 @@ are the only places where the node uses threads.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 Write = tuple[bytes, bytes | None]
 """Put (key, value), or delete (key, None)."""
@@ -82,7 +80,7 @@ class Storage(Protocol):
         """Like ``write``, but blocking: for use in a worker thread, or outside trio."""
         ...
 
-    async def aside(self, job: Callable[[], T]) -> T:
+    async def aside[T](self, job: Callable[[], T]) -> T:
         """Run a slow, read-only ``job`` in the background and return its result.
 
         Use it to read many records, to scan a mostly deleted range (LevelDB steps over every tombstone), or

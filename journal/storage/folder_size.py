@@ -56,7 +56,7 @@ class FolderSize:
             if mtime_ns == self._listed_mtime_ns:
                 return
             names = set(os.listdir(self._path))  # noqa: PTH208  # names cost a tenth of paths
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             mtime_ns, names = settled_ns, set()  # reads and writes will report the error
         # File times are coarse: after a recent change, another may follow with the same time.
         self._listed_mtime_ns = mtime_ns if mtime_ns < settled_ns else None

@@ -42,7 +42,7 @@ import plyvel
 import trio
 
 from journal.errors import DataFolderError, DataLost, DiskFull, FolderDamaged, StorageFailed
-from journal.storage import T, Write, sizing
+from journal.storage import Write, sizing
 from journal.storage.ballast import NAME as BALLAST
 from journal.storage.ballast import Ballast
 from journal.storage.folder_size import TABLE_SUFFIX, FolderSize
@@ -268,7 +268,7 @@ class LevelDBStorage(_Reads):
         if changed_ns < now_ns:  # otherwise a second change in the same clock tick would be missed
             self._synced_mtime_ns = changed_ns
 
-    async def aside(self, job: Callable[[], T]) -> T:
+    async def aside[T](self, job: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(job, limiter=self._read_limiter)
 
     def size_bytes(self) -> int:

@@ -15,7 +15,7 @@ import trio
 from sortedcontainers import SortedDict
 
 from journal.errors import StorageFailed
-from journal.storage import T, Write
+from journal.storage import Write
 
 
 class _Iterator:
@@ -104,7 +104,7 @@ class MemoryStorage:
         await trio.lowlevel.checkpoint()
         self.write_now(batch, sync=sync)
 
-    async def aside(self, job: Callable[[], T]) -> T:
+    async def aside[T](self, job: Callable[[], T]) -> T:
         await trio.lowlevel.checkpoint()
         return job()
 

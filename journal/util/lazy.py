@@ -7,7 +7,6 @@ of our classes: hence this module's ``dataclass``.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib import import_module
@@ -23,8 +22,7 @@ _GENERATED_WITH: dict[str, dict[str, bool]] = {
     "__hash__": _NO_METHODS | {"frozen": False, "slots": False, "unsafe_hash": True},
     "__dataclass_fields__": _NO_METHODS | {"frozen": False, "slots": False},
     "__match_args__": _NO_METHODS | {"frozen": False, "slots": False},
-    **{name: {} for name in ("__dataclass_params__", "__getstate__", "__setstate__")},
-    **({"__replace__": {}} if sys.version_info >= (3, 13) else {}),
+    **{name: {} for name in ("__dataclass_params__", "__getstate__", "__setstate__", "__replace__")},
 }
 """By attribute: the ``dataclasses.dataclass`` options that generate it with as little else as possible."""
 _OWN_METHODS = frozenset((*_GENERATED_WITH, "__setattr__", "__delattr__", "__slots__"))

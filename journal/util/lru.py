@@ -5,13 +5,10 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from typing import Protocol
 
 
-class LruCache(Generic[K, V]):
+class LruCache[K, V]:
     """Evicts the least recently used values beyond ``bytes_max``, and calls ``on_evicted`` with their keys.
     The newest value is kept regardless of its size."""
 
@@ -55,10 +52,7 @@ class Span(Protocol):
     def last(self) -> int: ...
 
 
-S = TypeVar("S", bound=Span)
-
-
-class SpanCache(Generic[S]):
+class SpanCache[S: Span]:
     """An ``LruCache`` of values that each cover the numbers ``first`` to ``last``."""
 
     def __init__(self, bytes_max: int) -> None:

@@ -11,12 +11,11 @@ import resource
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from structlog.typing import FilteringBoundLogger
 
-C = TypeVar("C")
 
 OPEN_FILES_WANTED = 65_536
 """The soft limit of open files is raised to this, enough for every listener's default connection limit."""
@@ -52,7 +51,7 @@ def allowed(configured: int, share: float) -> int:
     return min(configured, max(2, int(budget(limit()) * share)))
 
 
-class ConnectionPool(Generic[C]):
+class ConnectionPool[C]:
     """A bounded set of connections. When it is full, a new one evicts the longest idle."""
 
     def __init__(

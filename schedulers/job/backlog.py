@@ -9,7 +9,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import field
 from math import inf
-from typing import TypeVar
 
 from sortedcontainers import SortedKeyList, SortedList
 
@@ -39,8 +38,6 @@ INHERITED_FROM_MAX = 200
 """Jobs that are looked at for the priority of one that they wait for."""
 OWNERS_REMEMBERED_MAX = 10_000
 """The one that was served longest ago is forgotten: it goes first either way."""
-
-_Key = TypeVar("_Key")
 
 
 @dataclass(frozen=True, slots=True)
@@ -330,7 +327,7 @@ class Backlog:
             _link(self.preemptible, (entry.team, priority), source, is_added=by > 0)
 
 
-def _link(table: dict[_Key, set[str]], key: _Key, source: str, *, is_added: bool) -> None:
+def _link[Key](table: dict[Key, set[str]], key: Key, source: str, *, is_added: bool) -> None:
     sources = table.setdefault(key, set())
     (sources.add if is_added else sources.discard)(source)
     if not sources:

@@ -197,7 +197,7 @@ class Progress:
         try:
             need = need_of_run(step.step.run, definition_of(self._state, step.step.run), self._view.job.team)
             return room.has_other(self._state, self._view.cluster, need, avoided)
-        except (Unplaceable, QueryInvalid):
+        except Unplaceable, QueryInvalid:
             return False
 
     def _called_off(self, step: StepDraft) -> tuple[int, str]:

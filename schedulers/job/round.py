@@ -354,7 +354,7 @@ class Round:
                     if not self._rescind_for(request):
                         return None  # the offers in its way will soon be answered, or stale
                     plan = ledger.plan(request)
-            except (QueryInvalid, StrategyInvalid):  # ``why`` tells
+            except QueryInvalid, StrategyInvalid:  # ``why`` tells
                 return turns.skip(queue)
             if plan is not None:
                 return self._place(queue, turns, plan, own_holds)

@@ -182,7 +182,7 @@ class Forecast:
                 service.service, as_service_runs(state, cluster, service.service, at.record)
             )
             return Judge(self.packing.sketch, replace(need, lost=frozenset({view.instance})))
-        except (Unplaceable, QueryInvalid):
+        except Unplaceable, QueryInvalid:
             return None
 
     def _is_busy(self, member: Member) -> bool:

@@ -23,7 +23,7 @@ def next_at(action: ScheduledAction, after: float, zones: Zones) -> float:
         since = datetime.fromtimestamp(action.changed_at if start == -inf else start, UTC)
         moment = datetime.fromtimestamp(max(after, action.changed_at, start - 0.001), UTC)
         due = times(normalized(action.schedule), zones(action.timezone or "UTC"), since).after(moment)
-    except (ExpressionInvalid, OverflowError, ValueError):
+    except ExpressionInvalid, OverflowError, ValueError:
         return inf
     if start > max(after, action.changed_at) and not action.schedule.startswith("at("):
         return start  # a recurring action also acts at its start

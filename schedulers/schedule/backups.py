@@ -76,7 +76,7 @@ class BackupController(Controller):
                     run_id = f"{context.rng.getrandbits(64):016x}"
                     run = replace(run, attempt=attempt, lock_wait_s=_lock_wait_s(at.record, now))
                     parts[name] = backups.order(state, cluster, instance, run_id, run)
-            except (BackupRefused, ExpressionInvalid):
+            except BackupRefused, ExpressionInvalid:
                 continue  # the alarm says why
         for view in views:
             if view.run.ended_at is None:

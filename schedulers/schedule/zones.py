@@ -18,6 +18,6 @@ def zone_of(name: str) -> tzinfo:
     try:
         if _NAME.fullmatch(name):  # it becomes a path
             return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, OSError, ValueError):
+    except ZoneInfoNotFoundError, OSError, ValueError:
         pass
     raise ExpressionInvalid(f"unknown time zone {name[:80]!r}; example: Europe/Berlin")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from typing import Any
 
 from cluster.network.aliases import connect_of
 from cluster.network.shifts import group_of_arn
@@ -53,7 +54,8 @@ def judge(making: Making) -> None:
         return
     reports = [shift for it in _balancers(making) if (shift := (it.shifts or {}).get(primary.id))]
     names = "new_requests", "new_errors", "old_requests", "old_errors"
-    counts = Shift(**{name: sum(getattr(report, name) for report in reports) for name in names})
+    totals: dict[str, Any] = {name: sum(getattr(report, name) for report in reports) for name in names}
+    counts = Shift(**totals)
     position = progress.current.position
     if is_clearly_worse(counts):
         progress.give_up(f"{ERRORS} {events.error_rates(counts)}")

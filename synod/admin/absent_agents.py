@@ -162,7 +162,7 @@ def _field(value: bytes, name: str) -> object:
 
     try:
         return msgpack.unpackb(value).get(name)
-    except (ValueError, TypeError, AttributeError, msgpack.UnpackException):
+    except ValueError, TypeError, AttributeError, msgpack.UnpackException:
         return None
 
 

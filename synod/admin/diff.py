@@ -40,7 +40,7 @@ async def check_reached(journal: Journal, revision: int) -> None:
 
 async def differences(
     journal: Journal, first: int, second: int, prefix: bytes = b""
-) -> AsyncGenerator[list[Difference], None]:
+) -> AsyncGenerator[list[Difference]]:
     """Yield the keys under ``prefix`` that differ between two revisions, in key order, some at a time.
 
     ``first`` may be the later one. Raises ``RevisionCompacted``.
@@ -104,7 +104,7 @@ class _Side:
 
 async def _compared(
     journal: Journal, first: int, second: int, prefix: bytes
-) -> AsyncGenerator[list[Difference], None]:
+) -> AsyncGenerator[list[Difference]]:
     """Read both revisions side by side: never more than a page of either is ahead of the other."""
     sides = [_Side(journal, at, prefix) for at in (first, second)]
     while ends := [side.next_key for side in sides if side.next_key is not None]:

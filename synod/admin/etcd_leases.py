@@ -11,13 +11,11 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from journal.errors import JournalError
 from journal.rpc.client.etcd import RENEWALS_MAX, EtcdClient, EtcdFailed
 from journal.rpc.pb import etcd_pb2 as pb
-
-T = TypeVar("T")
 
 CALLS_AT_ONCE: Final = 16
 RENEWALS_PER_TTL: Final = 3
@@ -262,7 +260,7 @@ class LeaseKeeper:
             self._renews_until_s = until_s
 
 
-def _for_each(call: Callable[[int], T], leases: Sequence[int]) -> list[tuple[int, T]]:
+def _for_each[T](call: Callable[[int], T], leases: Sequence[int]) -> list[tuple[int, T]]:
     """Return each lease with the result of ``call``. etcd has no call for many, so several run at once."""
     with ThreadPoolExecutor(CALLS_AT_ONCE) as pool:
         return list(zip(leases, pool.map(call, leases), strict=True))

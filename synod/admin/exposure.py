@@ -6,7 +6,6 @@ import socket
 from collections.abc import AsyncIterator, Iterable, Mapping, Set
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import TypeVar
 
 import trio
 
@@ -19,8 +18,6 @@ from journal.client import Journal
 from journal.offers import prefix_range
 from journal.util.endpoints import host_of
 from journal.util.lazy import dataclass
-
-R = TypeVar("R", bound=Record)
 
 LOOPBACK = "127.0.0.1"
 """Stands for every loopback address."""
@@ -116,7 +113,7 @@ async def _clusters(journal: Journal) -> AsyncIterator[str]:
             yield name.decode()
 
 
-async def _records(journal: Journal, prefix: bytes, kind: type[R]) -> list[tuple[str, R]]:
+async def _records[R: Record](journal: Journal, prefix: bytes, kind: type[R]) -> list[tuple[str, R]]:
     """Return the valid records directly below a prefix, with the last part of their keys."""
     found = []
     for key, record in (await journal.scan(*prefix_range(prefix))).items:

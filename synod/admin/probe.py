@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from journal.security.access import Access, terms
-
-T = TypeVar("T")
 
 
 def alive_instances(
@@ -31,7 +28,7 @@ def alive_instances(
     return in_thread(scan)
 
 
-def in_thread(function: Callable[[], Awaitable[T]]) -> T:
+def in_thread[T](function: Callable[[], Awaitable[T]]) -> T:
     """Run trio in a thread of its own, so that this may be called from anywhere: a script, a
     notebook, or (blocking it) a trio task."""
     import outcome

@@ -174,7 +174,7 @@ async def _reseal(journal: Journal, key: str, sealed: Sealed) -> None:
 async def _open(journal: Journal, sealed: Sealed) -> bytes | None:
     try:
         return await journal.open_sealed(sealed.key, sealed.value)
-    except (InvalidRequest, VaultClosed):
+    except InvalidRequest, VaultClosed:
         return None
 
 
@@ -198,7 +198,7 @@ async def _for_each(journal: Journal, act: Callable[[Sealed], Awaitable[None]]) 
                 raise errors[0]
 
 
-async def _pages(journal: Journal) -> AsyncGenerator[list[Sealed], None]:
+async def _pages(journal: Journal) -> AsyncGenerator[list[Sealed]]:
     """Yield the sealed values, page by page. Each page is read at the newest revision, so that compaction
     cannot end a long scan."""
     start: bytes | None = b""

@@ -123,7 +123,7 @@ class _Upload:
 
             async with keeper.transfer(Operation.PUT, image) as end:
                 await transfer.send(end, manifest, parts.copy, announce)
-        except (ImageError, OSError):  # or there is no room for a temporary file
+        except ImageError, OSError:  # or there is no room for a temporary file
             self._announce(keeper.instance, None)
             await piped(partial(_save, image), partial(keeper.upload, image))
 

@@ -26,7 +26,7 @@ def move_clock(file: Path) -> None:
     def moved_ns() -> int:
         try:
             return now_ns() + int(float(file.read_text()) * 1e9)
-        except (OSError, ValueError):  # it is being rewritten
+        except OSError, ValueError:  # it is being rewritten
             return now_ns()
 
     time.time_ns = moved_ns

@@ -163,7 +163,7 @@ class Dockerd:
                 try:
                     await api.version()
                     return
-                except (DockerAway, DockerError):
+                except DockerAway, DockerError:
                     assert self._process is not None
                     log = self.folder / "dockerd.log"
                     if self._process.poll() is not None or time.monotonic() > deadline:

@@ -190,7 +190,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         code = app.main(args=given, prog_name="synod", standalone_mode=False)
         sys.stdout.flush()
         return code if isinstance(code, int) else failures.DONE
-    except (BrokenPipeError, ReaderGone):
+    except BrokenPipeError, ReaderGone:
         failures.silence_standard_output()
         return failures.DONE
     except BaseException as raised:

@@ -54,7 +54,7 @@ def blame(target: Target, key: bytes) -> None:
     print_from(target, show)
 
 
-async def versions(journal: Journal, key: bytes) -> AsyncGenerator[Version, None]:
+async def versions(journal: Journal, key: bytes) -> AsyncGenerator[Version]:
     """Yield the versions of a key, as far back as history goes."""
     end = await journal.revision()
     seen = 0
@@ -72,7 +72,7 @@ async def versions(journal: Journal, key: bytes) -> AsyncGenerator[Version, None
                 yield Version(oldest.mod, None, "", "", oldest.value)
 
 
-async def _written(journal: Journal, key: bytes, after: int, end: int) -> AsyncGenerator[Version, None]:
+async def _written(journal: Journal, key: bytes, after: int, end: int) -> AsyncGenerator[Version]:
     """Yield what the commits after one revision, up to another, say of a key."""
     async with journal.tail(after, keys=[key]) as tail:
         async for message in tail:

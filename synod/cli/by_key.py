@@ -184,7 +184,7 @@ def image_keepers(api: KeyTarget, cluster: str, family: str) -> list[Keeper]:
     target = partial(_signed, api, "POST", IMAGE_PATH, query)
     try:
         return [Keeper(each, partial(_connect, api), target) for each in json.loads(text)["instances"]]
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         raise ImageError(str(_refused(text))) from None
 
 
@@ -217,7 +217,7 @@ def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) ->
                 if message == {"end": True}:
                     return
                 piece = Piece(**{**message, "data": message["data"].encode("latin-1")})
-            except (ValueError, TypeError, KeyError, AttributeError):
+            except ValueError, TypeError, KeyError, AttributeError:
                 raise _refused(line) from None
             print_piece(piece)
     raise unavailable(f"the API at {api.url} {ENDED_EARLY}", "")
@@ -259,7 +259,7 @@ def _refused(text: str) -> CommandFailed:
     try:
         said = json.loads(text)
         return CommandFailed(str(said["message"]), code=UNAVAILABLE if said["__type"] == "LogsAway" else 1)
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return CommandFailed(text[:1_000])
 
 

@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from synod.local import LocalCluster
     from synod.machine.folder import MachineFolder
 
-T = TypeVar("T")
 _loading_threads: list[int] = []
 """An entry for each ``loading`` that is under way. A thread runs one command at a time."""
 
@@ -207,7 +206,7 @@ def once(target: Target) -> Once:
     )
 
 
-def print_from(target: Target, use: Callable[[Journal], Awaitable[T]]) -> T:
+def print_from[T](target: Target, use: Callable[[Journal], Awaitable[T]]) -> T:
     """Connect, and let ``use`` print what it reads, as it reads it, for as long as anybody reads that.
 
     Each call that it makes has the target's timeout; all of it may take as long as there is something to
@@ -218,7 +217,7 @@ def print_from(target: Target, use: Callable[[Journal], Awaitable[T]]) -> T:
     return with_journal(target, lambda journal: while_read(lambda: use(journal)), forever=True)
 
 
-def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, forever: bool = False) -> T:
+def with_journal[T](target: Target, use: Callable[[Journal], Awaitable[T]], *, forever: bool = False) -> T:
     """Connect, run ``use`` with the client, and return what it returns.
 
     Each call that it makes has the target's timeout, and all of it a little more than that, unless

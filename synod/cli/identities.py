@@ -322,7 +322,7 @@ def list_(target: Target) -> None:
     certificates, now = with_journal(target, all_identities), time.time()
     listed, rows = [], []
     for each in certificates:
-        fields, keys = each._asdict() | {"state": each.state(now)}, ""
+        fields, keys = {**each._asdict(), "state": each.state(now)}, ""
         if grant := fields.pop("grant"):
             fields |= {"prefixes": [*map(to_json, grant.prefixes)], "read_only": grant.is_read_only}
             keys = ", ".join(map(to_text, grant.prefixes)) + " (read-only)" * grant.is_read_only

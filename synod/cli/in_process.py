@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 import trio
@@ -34,10 +34,8 @@ if TYPE_CHECKING:
     from api.core.calls import Call
     from journal.security.access import Access
 
-T = TypeVar("T")
 
-
-def with_session(
+def with_session[T](
     target: Target,
     use: Callable[[Session], Awaitable[T]],
     on_part: Callable[[Json], None] = lambda _part: None,
@@ -98,7 +96,7 @@ class _Local(Session):
                 await self._excerpt.open()
             with loading():
                 await read(self._excerpt)
-        except (WholeStateNeeded, RevisionCompacted):
+        except WholeStateNeeded, RevisionCompacted:
             await self.feed()
 
     async def shown(self) -> ClusterFeed | Excerpt:

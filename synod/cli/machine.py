@@ -248,7 +248,7 @@ def _remove_self(folder: MachineFolder, it: Machine) -> None:
         _remove(target, known, force=False)
     try:
         with_journal(target, partial(revoke, name=f"operator/{it.name}"))
-    except (JournalError, CommandFailed):  # the revocation may close the connection before the answer
+    except JournalError, CommandFailed:  # the revocation may close the connection before the answer
         if not leaving.refusing(folder, it):
             raise
 

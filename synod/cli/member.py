@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -24,8 +24,6 @@ from synod.cli.options import NODE, Duration, examples, option, parse_address, p
 from synod.cli.output import emit, emit_table, progress
 from synod.local import LocalCluster
 from synod.local.state import HOST
-
-T = TypeVar("T")
 
 PATIENCE_S = 600.0
 
@@ -302,7 +300,9 @@ def _start(node: int, endpoint: str, command: str, local: LocalCluster | None) -
     return f"node {node} is started; its log: {shown_path(local.log(f'node-{node}'))}"
 
 
-def _in_steps(target: Target, text: str, run: Callable[[Journal, Callable[[str], None]], Awaitable[T]]) -> T:
+def _in_steps[T](
+    target: Target, text: str, run: Callable[[Journal, Callable[[str], None]], Awaitable[T]]
+) -> T:
     """Show each step once where nobody sees a spinner: what a long command waits for must be known."""
     last = ""
 

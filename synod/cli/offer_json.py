@@ -27,7 +27,7 @@ from __future__ import annotations
 import difflib
 import json
 from collections.abc import Collection
-from typing import Any, TypeVar
+from typing import Any
 
 from api.files.json_text import InputInvalid, read_json
 from journal.offers import (
@@ -45,8 +45,6 @@ from journal.offers import (
 )
 from synod.cli.lease_ids import parse_lease
 from synod.cli.values import from_json
-
-T = TypeVar("T")
 
 
 def parse_offers(text: str, source: str) -> list[Offer]:
@@ -186,7 +184,7 @@ def _mutation(data: Any, where: str) -> Mutation:
 # -- the small pieces ------------------------------------------------------------------
 
 
-def _typed(data: Any, where: str, kinds: type[T] | tuple[type[T], ...], expected: str) -> T:
+def _typed[T](data: Any, where: str, kinds: type[T] | tuple[type[T], ...], expected: str) -> T:
     if not isinstance(data, kinds) or isinstance(data, bool):
         raise InputInvalid(f"{where}: must be {expected}, not {json.dumps(data)[:60]}")
     return data

@@ -243,7 +243,7 @@ def parse_since(text: str) -> int:
 
     try:
         seconds = datetime.datetime.fromisoformat(text).timestamp()
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         # A bare number is refused: it may be meant as a year, or as a Unix time.
         ago = units.seconds(re.sub(r"\d", lambda digit: str(int(digit[0])), text))
         if ago is None or not any(map(str.isalpha, text)):

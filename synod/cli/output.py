@@ -7,7 +7,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import click
 
@@ -15,7 +15,6 @@ from journal.util.lazy import dataclass
 from journal.util.text import printable
 from synod.cli.terminal import TerminalText, screen
 
-T = TypeVar("T")
 Row = Sequence[object]
 
 
@@ -66,7 +65,7 @@ def json_list(fields: Mapping[str, Any], name: str) -> Iterator[Callable[[Iterab
 
 
 @dataclass(frozen=True)
-class Listing(Generic[T]):
+class Listing[T]:
     """How items are printed as they arrive: as the list ``name`` of a JSON document, or as a table."""
 
     name: str

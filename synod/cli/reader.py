@@ -6,14 +6,11 @@ import select
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 import trio
 
-T = TypeVar("T")
 
-
-async def while_read(use: Callable[[], Awaitable[T]]) -> T:
+async def while_read[T](use: Callable[[], Awaitable[T]]) -> T:
     """Run ``use`` until it is done.
 
     Raises ``BrokenPipeError`` as soon as nobody reads standard output any more, also while there is nothing
@@ -43,7 +40,7 @@ async def _until_unread(printing: trio.CancelScope) -> None:
     with select.epoll() as watched:
         try:
             watched.register(sys.stdout.fileno(), 0)  # errors and hang-ups are always reported
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return  # a file, or no file at all: it can always be written to
         await trio.lowlevel.wait_readable(watched.fileno())
         printing.cancel()

@@ -169,8 +169,10 @@ def _check(program: str, params: dict[str, Any], given: Mapping[str, Any]) -> No
     if program == "node":
         if params["moved"]:
             raise misuse("--moved does not run the node: it is not for a unit")
-        check_start(**params | {"rejoin": None})  # the first start
-        check_start(**params | {"create": False, "join": False})  # later ones
+        first: dict[str, Any] = params | {"rejoin": None}
+        later: dict[str, Any] = params | {"create": False, "join": False}
+        check_start(**first)
+        check_start(**later)
 
 
 def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:

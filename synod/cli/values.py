@@ -65,7 +65,7 @@ def unpack_map(data: bytes) -> dict[str, Any] | None:
         if isinstance(fields, dict) and msgpack.packb(fields) == data:
             json.dumps(fields, allow_nan=False)
             return fields if all(isinstance(key, str) for key in fields) else None
-    except (ValueError, TypeError, OverflowError, msgpack.UnpackException):
+    except ValueError, TypeError, OverflowError, msgpack.UnpackException:
         pass
     return None
 

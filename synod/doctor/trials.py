@@ -15,7 +15,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -46,8 +45,6 @@ from journal.errors import JournalError, Unavailable
 from journal.util.endpoints import endpoint_of
 from schedulers.run_task import RunRequest, definition_of_command, run_tasks
 from synod.doctor.facts import Trial
-
-T = TypeVar("T")
 
 STARTED_BY = "synod-doctor"
 TASK_PORT = 8080
@@ -228,7 +225,7 @@ def _is_own(network: int) -> bool:
     return os.path.samestat(os.fstat(network), Path("/proc/self/ns/net").stat())
 
 
-async def _inside(network: int, act: Callable[[], T]) -> T:
+async def _inside[T](network: int, act: Callable[[], T]) -> T:
     return await (trio.to_thread.run_sync(act) if _is_own(network) else within(network, act))
 
 

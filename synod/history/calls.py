@@ -81,7 +81,7 @@ class _Calls:
         if number is not None:
             self._recorder.complete(self._name, number, **response)
 
-    async def _call(
+    async def _call[T](
         self,
         kind: str,
         request: Callable[[], Fields],

@@ -10,7 +10,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -45,8 +45,6 @@ from journal.offers import (
 from journal.types import Revision, Slot
 from journal.versions import Record
 from synod.history.record import Recorder
-
-T = TypeVar("T")
 
 TAIL_ATTEMPTS = 3
 """How often to try reading a node's final tail. A node drops a connection that is not read for 4 s, which
@@ -417,7 +415,7 @@ async def record_tail(
     recorder.complete(name, number, ended=True)
 
 
-async def _retry_if_dropped(read: Callable[[], Awaitable[T]]) -> T:
+async def _retry_if_dropped[T](read: Callable[[], Awaitable[T]]) -> T:
     for _ in range(TAIL_ATTEMPTS - 1):
         with suppress(Unavailable):
             return await read()

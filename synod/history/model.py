@@ -63,7 +63,7 @@ def decode(value: str | None) -> Any:
         return None
     try:
         return msgpack.unpackb(value.encode("latin-1"), strict_map_key=False)
-    except (ValueError, msgpack.UnpackException):
+    except ValueError, msgpack.UnpackException:
         return value
 
 

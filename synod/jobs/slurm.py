@@ -86,9 +86,9 @@ def _for_all_tasks(keys: dict[str, tuple[Any, str, int]]) -> Directives:
     if not asked:
         return Directives(keys)
     tasks = asked[0]
-    cpu, *origin = keys.get("cpu", (CPU_UNITS_A_CORE, *asked[1:]))
+    cpu, option, line = keys.get("cpu", (CPU_UNITS_A_CORE, *asked[1:]))
     if tasks > 1:
-        keys["cpu"] = (cpu * tasks, *origin)
+        keys["cpu"] = (cpu * tasks, option, line)
     if "gpus" in keys and keys["gpus"][1] == "--gpus-per-task":
         keys["gpus"] = (keys["gpus"][0] * tasks, *keys["gpus"][1:])
     return Directives(keys, tasks)

@@ -13,7 +13,6 @@ from cluster.batch.submission import DURATION_S_MAX
 from synod import units
 
 T = TypeVar("T")
-E = TypeVar("E", bound=StrEnum)
 Reader = Callable[[Any, str], T]
 
 AMOUNT_MAX = 2**31 - 1
@@ -56,7 +55,7 @@ class Fields:
         """Give a key a value from elsewhere, in place of the file's."""
         self._given[name] = value, place
 
-    def get(self, name: str, read: Reader[T], default: Any) -> T:
+    def get[T](self, name: str, read: Reader[T], default: Any) -> T:
         value: T = read(*self._given[name]) if name in self._given else default
         return value
 
@@ -108,7 +107,7 @@ def between(least: int, most: int) -> Reader[int]:
     return read
 
 
-def one_of(choices: type[E]) -> Reader[E]:
+def one_of[E: StrEnum](choices: type[E]) -> Reader[E]:
     def read(value: Any, where: str) -> E:
         try:
             return choices(text(value, where).strip().lower())

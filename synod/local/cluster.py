@@ -23,7 +23,7 @@ import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE
 from synod.local.kinds import KINDS, kind_of
@@ -59,7 +59,6 @@ if TYPE_CHECKING:
 
 __all__ = ["LocalCluster", "LocalClusterError", "NoCluster", "NodeView", "NotReady", "PortInUse"]
 
-T = TypeVar("T")
 
 STOP_PATIENCE_S = 10.0
 UP = "up"
@@ -465,7 +464,7 @@ class LocalCluster(ClusterPlan):
                 self._explain(f"not connected after {timeout_s:.0f} s: {', '.join(names)}", *names)
             )
 
-    def wait_for(self, missing: Callable[[], T], timeout_s: float) -> T:
+    def wait_for[T](self, missing: Callable[[], T], timeout_s: float) -> T:
         """As ``poll``, but raises ``NotReady`` at once if a process that was started here has exited."""
 
         def checked() -> T:

@@ -64,7 +64,7 @@ def find_engine(socket: Path) -> Engine:
 
     try:
         return trio.run(ask)
-    except (DockerError, trio.TooSlowError, KeyError, TypeError, ValueError):
+    except DockerError, trio.TooSlowError, KeyError, TypeError, ValueError:
         return Engine(socket, problem=f"no response at {socket}", fix=start)
 
 

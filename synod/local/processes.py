@@ -16,15 +16,13 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from journal.util.lazy import dataclass
 from synod.local.started import started
 
 if TYPE_CHECKING:
     from subprocess import Popen
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +138,7 @@ def interrupts_deferred() -> Iterator[None]:
             signal.raise_signal(caught)
 
 
-def poll(pending: Callable[[], T], timeout_s: float, pause_s_max: float = 0.05) -> T:
+def poll[T](pending: Callable[[], T], timeout_s: float, pause_s_max: float = 0.05) -> T:
     """Call ``pending`` until it returns nothing or the time is up; return what it returned last."""
     deadline, pause_s = time.monotonic() + timeout_s, pause_s_max / 10
     while (left := pending()) and time.monotonic() < deadline:

@@ -36,6 +36,6 @@ def find_running(folder: Path) -> RunningNodes | None:
         if any(started(ref["pid"]) == ref["started"] for ref in refs):
             endpoints = tuple(node["endpoint"] for node in plan["nodes"])
             return RunningNodes(plan["cluster"], endpoints, plan.get("tls") or "off")
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+    except OSError, ValueError, KeyError, TypeError, AttributeError:
         pass
     return None

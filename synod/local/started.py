@@ -18,7 +18,7 @@ def started(pid: int) -> str | None:
         try:
             # The command's name stands in parentheses and may hold anything; fields count after it.
             fields = stat.read_text(errors="replace").rpartition(")")[2].split()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return None
         state, threads, ticks = fields[0], int(fields[17]), fields[19]
         # A killed process may be a zombie by its first thread while others still hold its port.

@@ -237,7 +237,7 @@ class StateFile:
         """Return the state. Raises ``NoCluster``, or ``LocalClusterError`` if it cannot be understood."""
         try:
             return State.parse(self.path.read_text())
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             raise NoCluster(f"there is no cluster in {self.folder}") from None
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise LocalClusterError(
@@ -268,7 +268,7 @@ def next_joiner(state: State) -> NodePlan:
     plan = NodePlan(number, f"{host}:{first.port - first.node + number}", joins=True, todo=ADD)
     try:
         require_free(plan)
-    except (PortInUse, OverflowError):
+    except PortInUse, OverflowError:
         plan.endpoint = f"{host}:{free_ports(1)[0]}"
     return plan
 

@@ -31,7 +31,7 @@ def has_registered(agent: Path, history: str) -> bool:
 def _facts(agent: Path) -> dict[str, object]:
     try:
         return dict(json.loads((agent / "agent.json").read_text()))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
 
 

@@ -55,7 +55,7 @@ class MachineFolder:
         try:
             machine = Machine(**json.loads(self.file.read_bytes()))
             lists = {name: tuple(getattr(machine, name)) for name in _LISTS}
-            machine = Machine(**machine._asdict() | lists)
+            machine = Machine(**{**machine._asdict(), **lists})
             for name, value, like in zip(
                 Machine._fields, machine, Machine("", "", "", "", False), strict=True
             ):

@@ -6,7 +6,7 @@ import json
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 
@@ -18,8 +18,6 @@ from journal.status import READY_LAG_SLOTS_MAX, NodeMember
 from synod.admin.members import promote, settled, statuses_of
 from synod.machine.folder import MachineFolder
 from synod.machine.voters import next_voter
-
-T = TypeVar("T")
 
 SERVERS = b"synod/machine/"
 CALL_S = 30.0
@@ -35,7 +33,7 @@ class Server(NamedTuple):
     """When its last backup was verified; before the first, when it joined. Seconds since 1970."""
 
 
-def on_journal(folder: MachineFolder, use: Callable[[Journal], Awaitable[T]]) -> T:
+def on_journal[T](folder: MachineFolder, use: Callable[[Journal], Awaitable[T]]) -> T:
     """Run ``use`` with a client that has this machine's identity."""
     machine = folder.read()
 

@@ -53,7 +53,9 @@ def parse_machine_token(text: str) -> MachineToken:
     """Return the token that ``text`` is. Raises ``TokenInvalid``, which does not repeat it."""
     invalid = TokenInvalid("the token is incomplete or damaged: copy all of it")
     try:
-        packed = base64.urlsafe_b64decode(text.strip().removeprefix(PREFIX) + "==")
+        # Line breaks and other stray characters are skipped; the checksum finds what is missing.
+        encoded = text.strip().removeprefix(PREFIX)
+        packed = base64.b64decode(encoded, altchars=b"-_", validate=False, padded=False, ignorechars=b"")
         data = packed[:-4]
         cluster, endpoints, roles, machines = data[_KEYS_BYTES:].decode().split(" ")
         token = MachineToken(

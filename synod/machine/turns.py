@@ -24,7 +24,7 @@ def upgrading(journal: SyncJournal, name: str) -> Iterator[None]:
     held = ExitStack()
     try:
         held.enter_context(lock(journal, UPGRADE, value=name.encode(), ttl_s=TTL_S, timeout_s=WAIT_S))
-    except (NotInTime, LeaseLost):
+    except NotInTime, LeaseLost:
         _refuse(journal.call(_others, name))
         raise MachineError("the journal gave no lock for the upgrade", "Try again.") from None
     try:

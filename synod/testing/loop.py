@@ -5,11 +5,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
-
-T = TypeVar("T")
 
 
 class Loop:
@@ -27,7 +25,7 @@ class Loop:
         self._thread.start()
         self._token, self._nursery = started.result()
 
-    def call(self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+    def call[T](self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         result: T = self._spawn(trio.CancelScope(), function, arguments).result()
         return result
 

@@ -60,7 +60,7 @@ def synod_cluster(
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """Check the history as a part of the test. In the fixture's teardown, it would count as passed."""
     cluster = item.stash.get(_CLUSTER, None)
     if cluster is None:

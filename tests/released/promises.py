@@ -212,7 +212,7 @@ def _parameters(called: Any) -> list[list[Any]] | None:
     """Return name, kind and whether it may be left out, of each parameter; None: it cannot be called."""
     try:
         parameters = inspect.signature(called).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [[each.name, int(each.kind), each.default is not each.empty] for each in parameters]
 

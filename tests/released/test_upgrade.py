@@ -231,14 +231,14 @@ def start_site(case: Case, old: Release, stack: ExitStack) -> tuple[Site, Tenant
     return site, tenant, routes
 
 
-def by_hand(site: Site) -> Generator[str, None, None]:
+def by_hand(site: Site) -> Generator[str]:
     """Upgrade all processes, and yield after each step what it was."""
     for name in site.in_order():
         site.upgrade(name)
         yield name
 
 
-def by_machine(site: Site, journal: sync.SyncJournal, old: Release) -> Generator[str, None, None]:
+def by_machine(site: Site, journal: sync.SyncJournal, old: Release) -> Generator[str]:
     """As ``by_hand``. Between two machines, each version leads and schedules.
 
     Agents keep to followers. So after the first machine, a new leader leaves its agent only old nodes, which

@@ -270,7 +270,7 @@ class Watch(Observer):
             is_right = chunk.commits == self.commits[after : chunk.last]
         except JournalError:
             return
-        except (LookupError, AssertionError, StopIteration):  # an entry and an outcome that do not match
+        except LookupError, AssertionError, StopIteration:  # an entry and an outcome that do not match
             is_right = False
         if not is_right:
             self._world.violate("a tail shows what was chosen", f"node {life.host.number}, after {after}")

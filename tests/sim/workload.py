@@ -388,7 +388,7 @@ async def hold_lease(world: World, journal: Journal, name: str, rng: random.Rand
                 world.watch.leases[lease.id] = lease
                 try:
                     await journal.put(key, b"held", lease=lease.id)
-                except (OfferRejected, OfferUnknown, JournalError):
+                except OfferRejected, OfferUnknown, JournalError:
                     pass
                 with trio.move_on_after(rng.random() * 6):
                     await lease.lost.wait()

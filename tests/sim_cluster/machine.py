@@ -129,7 +129,7 @@ class Machine(Host):
         while True:
             try:
                 return await self._run_agent(process)
-            except* (_NoEngine, FolderError):
+            except* _NoEngine, FolderError:
                 self._exit = None
             await trio.sleep(RESTART_S)
 

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.support import waiting
-
-T = TypeVar("T")
 
 PAUSE_PER_CPU_S = 30
 PAUSE_S_MAX = 1.0
 
 
-def until(holds: Callable[[], T], what: str = "", **options: Any) -> T:
+def until[T](holds: Callable[[], T], what: str = "", **options: Any) -> T:
     """Ask the less often, the more CPU time asking takes. Not for a state that passes by itself."""
     due = 0.0
 

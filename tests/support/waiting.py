@@ -5,18 +5,15 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 import trio
-
-T = TypeVar("T")
 
 DEADLINE_S = 120.0
 """Generous: it only turns a hang into a failure that says what was awaited."""
 PAUSE_PER_CPU_S, PAUSE_FOR_CPU_S_MAX = 20, 0.3
 
 
-def until(holds: Callable[[], T], what: str = "", *, ignoring: tuple[type[Exception], ...] = ()) -> T:
+def until[T](holds: Callable[[], T], what: str = "", *, ignoring: tuple[type[Exception], ...] = ()) -> T:
     """Poll until ``holds`` returns something true, and return that."""
     began = time.monotonic()
     while True:
@@ -30,7 +27,7 @@ def until(holds: Callable[[], T], what: str = "", *, ignoring: tuple[type[Except
         time.sleep(max(cost_s, rest_s, _pause_s(began, what or holds, least_s=0.02)))
 
 
-async def eventually(holds: Callable[[], T]) -> T:
+async def eventually[T](holds: Callable[[], T]) -> T:
     """``until`` under trio."""
     began = time.monotonic()
     while not (result := holds()):  # noqa: ASYNC110

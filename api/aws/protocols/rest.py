@@ -185,7 +185,7 @@ def _from_header(shape: Any, text: str) -> object:
     if shape.serialization.get("jsonvalue"):
         try:
             return json.dumps(json.loads(base64.b64decode(text, validate=True)))
-        except (binascii.Error, ValueError, RecursionError):
+        except binascii.Error, ValueError, RecursionError:
             raise malformed(f"The header {xml.name_of(shape, '')} is not JSON in base64.") from None
     if shape.type_name == "list":
         return [scalars.read(shape.member, item.strip(), scalars.RFC) for item in text.split(",")]

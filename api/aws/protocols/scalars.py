@@ -51,7 +51,7 @@ def blob(text: str) -> bytes | str:
     """Return the bytes that base64 stands for; the text itself where it is none."""
     try:
         return base64.b64decode(text.encode("ascii"), validate=True)
-    except (binascii.Error, UnicodeEncodeError):
+    except binascii.Error, UnicodeEncodeError:
         return text
 
 
@@ -71,5 +71,5 @@ def _moment(text: str, form: str) -> float | str:
     try:
         at = parsedate_to_datetime(text) if form == RFC else datetime.fromisoformat(text)
         return (at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return text

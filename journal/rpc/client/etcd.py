@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 
@@ -17,7 +17,6 @@ from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.access import Access
 from journal.util.backoff import Backoff
 
-T = TypeVar("T")
 Metadata = tuple[tuple[str, str], ...]
 
 PAGE_BYTES: Final = 8 * 1024 * 1024
@@ -129,14 +128,14 @@ class EtcdClient:
         parts = (requests[first : first + RENEWALS_MAX] for first in range(0, len(requests), RENEWALS_MAX))
         return [ttl_s for part in parts for ttl_s in self._anywhere(partial(call, part))]
 
-    def _unary(self, name: str, request: Any, decode: Callable[[bytes], T]) -> T:
+    def _unary[T](self, name: str, request: Any, decode: Callable[[bytes], T]) -> T:
         def call(channel: grpc.Channel, **settings: Any) -> T:
             method: Any = channel.unary_unary(f"/etcdserverpb.{name}")
             return decode(method(request.SerializeToString(), **settings))
 
         return self._anywhere(call)
 
-    def _anywhere(self, call: Callable[..., T]) -> T:
+    def _anywhere[T](self, call: Callable[..., T]) -> T:
         """Run ``call`` at one member after another, until each has had a try and the timeout has passed."""
         deadline, tries = time.monotonic() + self._timeout_s, 0
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, Random())

@@ -10,7 +10,7 @@ import ssl
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -30,8 +30,6 @@ from journal.security.registrar import fingerprint_of
 from journal.security.tokens import JoinToken
 from journal.security.vault import Vault
 from journal.util.endpoints import address_of
-
-T = TypeVar("T")
 
 CALL_S = 5.0
 INTRODUCE_S = 1.0
@@ -238,7 +236,7 @@ def _call(endpoint: str, context: ssl.SSLContext, method: Method, request: Messa
         raise NotSent(f"{endpoint}: {error.strerror or error}") from None
 
 
-def _try_endpoints(
+def _try_endpoints[T](
     endpoints: Sequence[str],
     ask: Callable[[str], T],
     timeout_s: float,

@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from journal.errors import JournalError, OfferInvalid, Overloaded, Unavailable
 from journal.intake.admission import RETRY_AFTER_MS, Reply
@@ -33,8 +33,6 @@ from journal.rpc.pb import journal_pb2
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 from journal.space.work import Steps
-
-T = TypeVar("T")
 
 RETRY_S: Final = 7.0
 """Time limit for retrying a request whose offers keep conflicting with other writes."""
@@ -133,7 +131,7 @@ class Backend:
         offer = Offer((), reads=(keys.COMPACTED,), label=LABEL)
         self.node.submit(pack_nameless([offer], 0), reply, None, forward=True)
 
-    async def run(
+    async def run[T](
         self,
         begin: Callable[[], Steps[T]],
         size_of: Callable[[T], int] | None = None,
@@ -247,7 +245,7 @@ class Backend:
             raise over_limit(f"{BINDINGS_MAX} keys have leases: the rest is reserved for the cluster")
 
 
-def _run_steps(steps: Steps[T], results: list[T]) -> None:
+def _run_steps[T](steps: Steps[T], results: list[T]) -> None:
     """Advance ``steps`` by about ``STEP_KEYS`` keys of work. If it ends, append its value to ``results``."""
     work = 0
     try:

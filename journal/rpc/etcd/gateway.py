@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc.aio
 import trio
@@ -34,8 +34,6 @@ from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.dialect import DISCONNECTED
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
-
-T = TypeVar("T")
 
 BODY_BYTES_MAX: Final = REQUEST_BYTES_MAX * 4 // 3 + 256 * 1024
 """Limit on an HTTP body: the largest etcd request in base64, plus an allowance for field names."""
@@ -276,7 +274,7 @@ class _Stream(_CountedBody):
         self._serving.cancel()
 
 
-async def _while_connected(wait: Callable[[], Awaitable[T]]) -> T:
+async def _while_connected[T](wait: Callable[[], Awaitable[T]]) -> T:
     """Return the result of ``wait``, but cancel it if the client disconnects."""
     failure = Error.TIMED_OUT.failure()
 
@@ -356,7 +354,7 @@ def _append_json(body: bytearray, value: Any) -> None:
         body += _ENCODER.encode(value).encode()
 
 
-async def _converted(size: int, convert: Callable[[], T]) -> T:
+async def _converted[T](size: int, convert: Callable[[], T]) -> T:
     return convert() if size <= INLINE_BYTES_MAX else await trio.to_thread.run_sync(convert, limiter=_THREAD)
 
 

@@ -220,7 +220,7 @@ class Link:
                 except asyncio.CancelledError:  # grpcio also raises this when a call has ended
                     if self._closing():
                         raise
-                except (grpc.RpcError, asyncio.InvalidStateError, grpc.aio.UsageError):
+                except grpc.RpcError, asyncio.InvalidStateError, grpc.aio.UsageError:
                     pass
                 except Unavailable as error:
                     why = str(error)

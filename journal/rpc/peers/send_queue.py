@@ -59,7 +59,7 @@ def is_commit_notice(message: Message) -> bool:
     return type(message) is Heartbeat and message.probe == 0
 
 
-def _repeat_key(message: Message) -> Hashable:
+def _repeat_key(message: Message) -> tuple[object, ...] | None:
     """Return a key that is equal for retransmissions of a message; None if it carries no log data."""
     if type(message) is Accept:
         return Accept, message.ballot, message.slot

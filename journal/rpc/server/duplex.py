@@ -11,20 +11,18 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
 from journal.errors import JournalError, Overloaded
 from journal.rpc.server.edge import BidiStream, Edge
 
-Reply = TypeVar("Reply")
-
 _LINGER_S = 0.5
 """Time allowed for a stream to flush its last responses when the node stops."""
 
 
-class Duplex(Generic[Reply]):
+class Duplex[Reply]:
     """Serves one bidirectional stream. ``take`` starts each request and later calls ``reply`` once for it."""
 
     def __init__(

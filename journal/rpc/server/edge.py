@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import fields
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import grpc.aio
 from structlog.typing import FilteringBoundLogger
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
 
 CONNECTIONS_MAX = 10_000
 
-T = TypeVar("T")
 Guard = Callable[[Caller, Method, Any], None]
 """Authorizes a decoded request before it is served. Raises ``PermissionDenied``."""
 
@@ -244,7 +243,7 @@ class Edge:
 
     # -- the node's callbacks as futures ------------------------------------------------
 
-    async def answer(self, ask: Callable[[Callable[[T | JournalError], None]], None]) -> T:
+    async def answer[T](self, ask: Callable[[Callable[[T | JournalError], None]], None]) -> T:
         """Call ``ask`` with a callback and await the callback's argument; raise it if it is an error."""
         answered: asyncio.Future[T | JournalError] = self.loop.create_future()
 
@@ -258,7 +257,7 @@ class Edge:
             raise result
         return result
 
-    def read_in_share(self, steps_taken: int, step: Callable[[], T]) -> asyncio.Future[T]:
+    def read_in_share[T](self, steps_taken: int, step: Callable[[], T]) -> asyncio.Future[T]:
         """Run the next step of a large read, within the slice of loop time that all large reads share."""
 
         def checked() -> T:

@@ -182,7 +182,7 @@ class GrpcioConnection:
             write = call.context.write if isinstance(item, bytes) else call.context.send_initial_metadata
             try:
                 await write(item)
-            except (grpc.aio.BaseError, RuntimeError):
+            except grpc.aio.BaseError, RuntimeError:
                 # The client has gone. On a return, grpcio would try to send a status, and log its failure.
                 raise asyncio.CancelledError from None
             if call.output:  # unless ``abort`` has dropped it

@@ -329,7 +329,7 @@ class IdentityService:
                 return
             try:
                 await self._put_authorities(following(authorities), "the next step of the rotation")
-            except (NotLeader, Unavailable):  # another call or node will do it; serve this caller anyway
+            except NotLeader, Unavailable:  # another call or node will do it; serve this caller anyway
                 return
 
     async def _put_authorities(self, authorities: Authorities, label: str) -> None:

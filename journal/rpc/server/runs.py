@@ -8,7 +8,7 @@ an encoding can be cut, one that starts within a cached run takes the rest of it
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from journal.types import Revision
 from journal.util.lru import LruCache
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from journal.node.fold.watches import Watch
     from journal.space import Space
 
-T = TypeVar("T")
 
 RUN_BYTES: Final = 256 * 1024
 """The commits that a reader takes at once. Its first run is not shared with those that start elsewhere."""
@@ -29,7 +28,7 @@ RUNS_MAX, RUNS_BYTES_MAX = 128, 16 * 1024 * 1024
 it again, the next delay and the next run would be larger still."""
 
 
-class Run(NamedTuple, Generic[T]):
+class Run[T](NamedTuple):
     """The encoding of the commits up to revision ``last``."""
 
     last: Revision
@@ -37,7 +36,7 @@ class Run(NamedTuple, Generic[T]):
     size: int
 
 
-class Runs(Generic[T]):
+class Runs[T]:
     """Runs by their first revision and their ``content``: the options that determine the encoding."""
 
     def __init__(self, hub: TailHub, space: Space) -> None:

@@ -13,12 +13,11 @@ from enum import Enum, auto
 from itertools import cycle
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
     from journal.node.fold.tails import TailHub
 
-T = TypeVar("T")
 
 CURRENT_SLICE_S: Final = 0.025
 CATCH_UP_SLICE_S: Final = 0.01
@@ -78,7 +77,7 @@ class Share:
         """True if ``submit`` would run a step at once, so that the caller may as well ``charge`` it."""
         return not self._is_exhausted
 
-    def submit(self, position: float, work: Callable[[], T]) -> asyncio.Future[T]:
+    def submit[T](self, position: float, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run a step of the reader at revision ``position``: at once, if the slice has time left.
 
         Cancelling the returned future withdraws the step.
@@ -91,14 +90,14 @@ class Share:
             self._run(step)
         return step.result
 
-    def submit_first(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def submit_first[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Submit a read step ahead of all waiting ones, because its reader holds data in memory meanwhile."""
         result = self.submit(inf, work)
         if not result.done():
             self._waiting.move_to_end(result, last=False)
         return result
 
-    def charge(self, work: Callable[[], T]) -> T:
+    def charge[T](self, work: Callable[[], T]) -> T:
         """Run ``work`` at once, and count its duration against the time slice."""
         began = self._loop.time()
         try:

@@ -36,7 +36,7 @@ class Peer:
         with closing(self._connect()) as connection:
             self._request(connection, path, body).close()
 
-    def events(self, path: str, body: Mapping[str, Any]) -> Generator[tuple[str, Json], None, None]:
+    def events(self, path: str, body: Mapping[str, Any]) -> Generator[tuple[str, Json]]:
         """Subscribe, and yield each event's type and body. Later calls carry this stream's id."""
         self._headers.pop("Mesos-Stream-Id", None)
         with closing(self._connect()) as connection, self._request(connection, path, body) as stream:

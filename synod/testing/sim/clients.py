@@ -6,7 +6,6 @@ Faults are drawn at each request, not by the clock: a short program would end be
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
@@ -17,8 +16,6 @@ from synod.testing.sim.determinism import Freezer
 from synod.testing.sim.edge import SimConnection
 from synod.testing.sim.host import Host
 from synod.testing.sim.world import World
-
-T = TypeVar("T")
 
 DURATIONS_S = (2.0, 16.0, 16.0)
 """The longest outlast a call's default timeout and a lock's default TTL."""
@@ -94,7 +91,7 @@ class _Connection(SimConnection):
         await self._process.meet_fault(1.0 if has_read else OTHER_OFFERS)
         return await super().submit(data)
 
-    async def ask(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def ask[T](self, call: Callable[[], Awaitable[T]]) -> T:
         await self._process.meet_fault(OTHER_REQUESTS)
         reply = await super().ask(call)
         if isinstance(reply, ScanReply) or (isinstance(reply, GetReply) and reply.records):

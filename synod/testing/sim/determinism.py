@@ -19,14 +19,12 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from types import FrameType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import trio
 import trio._core._run as trio_run
 import trio._threads
 import trio.testing
-
-T = TypeVar("T")
 
 CPU_S_MAX = 60
 """CPU time limit of a run. A normal run takes about a second."""
@@ -254,7 +252,7 @@ def seed_scheduler(seed: int | str) -> None:
     trio_run._r.seed(seed)
 
 
-def run(seed: int, main: Callable[[], Awaitable[T]], cpu_s_max: int = CPU_S_MAX) -> T:
+def run[T](seed: int, main: Callable[[], Awaitable[T]], cpu_s_max: int = CPU_S_MAX) -> T:
     """Run ``main`` on virtual time that jumps whenever all tasks are blocked. Same seed, same run."""
     was = trio_run._ALLOW_DETERMINISTIC_SCHEDULING
     trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]

@@ -17,7 +17,7 @@ from typing import Protocol
 import trio
 
 from journal.errors import StorageFailed
-from journal.storage import T, View, Write
+from journal.storage import View, Write
 from journal.storage.memory import MemoryStorage
 from synod.testing.sim.agenda import Agenda
 
@@ -127,7 +127,7 @@ class SimDisk:
     def write_now(self, writes: Iterable[Write], *, sync: bool) -> None:
         self.memory.write_now(writes, sync=sync)
 
-    async def aside(self, job: Callable[[], T]) -> T:
+    async def aside[T](self, job: Callable[[], T]) -> T:
         return await self.memory.aside(job)
 
     def size_bytes(self) -> int:

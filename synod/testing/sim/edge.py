@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -27,8 +27,6 @@ from synod.history.report import Rule
 from synod.testing.sim.host import Host
 from synod.testing.sim.machine import Life
 from synod.testing.sim.world import World
-
-T = TypeVar("T")
 
 LATE_S = 4.0
 BALANCER, BALANCED_S = "balancer:7401", 2.0
@@ -158,7 +156,7 @@ class SimConnection:
 
     # -- everything else ---------------------------------------------------------------------
 
-    async def ask(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def ask[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Run ``call`` at the node, with simulated network trips for the request and the response."""
         await self._to_node()
         life = self._host.life
@@ -247,7 +245,7 @@ class SimConnection:
         ):
             yield delayed
 
-    async def _messages(self, messages: AsyncIterator[TailMessage]) -> AsyncGenerator[TailMessage, None]:
+    async def _messages(self, messages: AsyncIterator[TailMessage]) -> AsyncGenerator[TailMessage]:
         host = self._host
         life = host.life
         while True:

@@ -7,7 +7,7 @@ import itertools
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -29,7 +29,6 @@ from synod.testing.sim.world import World
 if TYPE_CHECKING:
     from schedulers.sdk import Scheduler
 
-T = TypeVar("T")
 
 EPOCH_S = 1_800_000_000
 """The schedulers' wall clock at the start of a run."""
@@ -99,7 +98,7 @@ class Simulation:
         self._is_running = False
         self._unawaited_runs = 0
 
-    def run(self, *clients: Callable[[Journal], Awaitable[T]]) -> Coroutine[Any, Any, list[T]]:
+    def run[T](self, *clients: Callable[[Journal], Awaitable[T]]) -> Coroutine[Any, Any, list[T]]:
         """Run each function as a process with a journal of its own, under faults; return their results.
 
         The faults end after 60 virtual seconds, or when this returns or is cancelled.
@@ -107,7 +106,7 @@ class Simulation:
         self._unawaited_runs += 1
         return self._run(clients)
 
-    async def _run(self, clients: tuple[Callable[[Journal], Awaitable[T]], ...]) -> list[T]:
+    async def _run[T](self, clients: tuple[Callable[[Journal], Awaitable[T]], ...]) -> list[T]:
         self._unawaited_runs -= 1
         if self._is_running:
             raise RuntimeError("sim.run is already running: pass all concurrent clients to one call")
@@ -203,7 +202,7 @@ async def play(world: World, scenario: Callable[[Simulation], Awaitable[object]]
         raise RuntimeError("sim.run ran nothing: write `await sim.run(...)`")
 
 
-def _call_async(function: Callable[[Any], Awaitable[T]], argument: object) -> Awaitable[T]:
+def _call_async[T](function: Callable[[Any], Awaitable[T]], argument: object) -> Awaitable[T]:
     if not inspect.isawaitable(result := function(argument)):
         raise TypeError(f"expected an async function, got {getattr(function, '__name__', function)}")
     return result

@@ -14,7 +14,7 @@ import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import trio
@@ -33,7 +33,6 @@ from journal.offers import Offer, Put, prefix_range
 from tests.dockerd import IMAGE, Dockerd
 from tests.support.agent.cluster import CLUSTER, Console
 
-T = TypeVar("T")
 Json = dict[str, Any]
 FRAMEWORK = "f1"
 RELAY = (
@@ -43,7 +42,7 @@ RELAY = (
 _numbers = itertools.count(1)
 
 
-async def eventually(look: Callable[[], Awaitable[T | None]]) -> T:
+async def eventually[T](look: Callable[[], Awaitable[T | None]]) -> T:
     """Poll for what no event tells of. The console has the deadline."""
     while not (found := await look()):  # noqa: ASYNC110
         await trio.sleep(0.02)

@@ -196,7 +196,7 @@ class Engine:
     def write(self, at_ns: int, data: bytes, *, is_error: bool = False) -> None:
         self.log.append((is_error, b"2026-01-02T03:04:05.%09dZ " % at_ns, data))
 
-    def messages(self, tail: int | None) -> Generator[Message, None, None]:
+    def messages(self, tail: int | None) -> Generator[Message]:
         for message in self.log[-tail:] if tail else self.log:
             self.sent += 1
             yield message

@@ -59,7 +59,7 @@ def _one_round(process: subprocess.Popen[bytes], doomed: Ecs, ecs: Ecs, number: 
             doomed.run_task(**request)
             answered.set()
             again = False
-        except (BotoCoreError, ClientError):
+        except BotoCoreError, ClientError:
             again = True
         answer = ecs.run_task(**request)
         assert len(answer["tasks"]) == COUNT, answer["failures"]

@@ -13,12 +13,10 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from tests.hosts.debian.images import CACHE, MACHINE
 from tests.registry import registry
-
-T = TypeVar("T")
 
 ROUTER, ADDRESS = "192.0.2.1", "192.0.2.2"
 REGISTRY, FILES = f"{ROUTER}:5000", f"{ROUTER}:8000"
@@ -34,7 +32,7 @@ KERNEL_OPTIONS = (
 )
 
 
-def until(holds: Callable[[], T], what: str, deadline_s: float = DEADLINE_S) -> T:
+def until[T](holds: Callable[[], T], what: str, deadline_s: float = DEADLINE_S) -> T:
     """Poll until ``holds`` returns something true. A failed assertion or connection counts as not yet."""
     ends = time.monotonic() + deadline_s
     while True:

@@ -455,7 +455,7 @@ class FakeConnection:
 
     async def _messages(
         self, after: Revision, wanted: Interest, progress_interval_s: float
-    ) -> AsyncGenerator[TailMessage, None]:
+    ) -> AsyncGenerator[TailMessage]:
         node = self._node
         while True:
             if node.silent:

@@ -342,7 +342,7 @@ async def submit_somewhere(cluster: Cluster, *offers: Offer, client: bytes, firs
     while True:
         try:
             return await submit(await cluster.leader(), *offers, client=client, first=first)
-        except (NotLeader, JournalError):
+        except NotLeader, JournalError:
             await trio.sleep(0.05)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import pytest
 import trio
@@ -25,7 +24,6 @@ from .test_snapshots import SMALL, compact, load, one_behind, trimmed
 
 pytestmark = pytest.mark.slow
 
-T = TypeVar("T")
 BYTES = 5_000
 LEARNING = Limits(learn_bytes_max=4 * BYTES, learned_bytes_max=8 * BYTES)
 
@@ -83,7 +81,7 @@ class SlowReads(MemoryStorage):
     delay_s = 5.0
     reading = 0
 
-    async def aside(self, job: Callable[[], T]) -> T:
+    async def aside[T](self, job: Callable[[], T]) -> T:
         SlowReads.reading += 1
         await trio.sleep(self.delay_s)
         return await super().aside(job)

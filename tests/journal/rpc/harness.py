@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, MutableMapping
 from contextlib import asynccontextmanager, contextmanager
 from types import SimpleNamespace
-from typing import Any, ParamSpec, cast
+from typing import Any, cast
 
 import grpc.aio
 import pytest
@@ -42,8 +42,6 @@ from journal.util.transports import BUILTIN, GRPCIO
 from tests.harness.sets import long
 from tests.support.waiting import DEADLINE_S, eventually
 
-P = ParamSpec("P")
-
 CLUSTER = "test-cluster"
 INCARNATION = b"folder-1"
 DIRECT = "127.0.0.1:0"
@@ -65,7 +63,7 @@ def connector_of(transport: str, cluster: str | None = CLUSTER, access: Access |
     return GrpcConnector(cluster, access) if transport == GRPCIO else Http2Connector(access, cluster)
 
 
-def guest(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
+def guest[**P](test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
     """Run a trio test on an asyncio loop, with a deadline; fail if a library logs a warning."""
 
     @functools.wraps(test)

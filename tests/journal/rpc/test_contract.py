@@ -295,7 +295,7 @@ async def test_open_connection_is_not_served_after_its_ca_was_dropped(client, se
             while True:
                 try:
                     await connection.status()
-                except (NotSent, NotTrusted):
+                except NotSent, NotTrusted:
                     raise
                 except Unavailable:
                     await trio.sleep(0.01)

@@ -884,7 +884,7 @@ def old_value_is_read_from_another_revision_of_its_slot(patch: pytest.MonkeyPatc
             try:
                 if self._place_of(Revision(earlier))[0] == slot:
                     return original(self, key, earlier)
-            except (RecordDamaged, RevisionCompacted):
+            except RecordDamaged, RevisionCompacted:
                 pass
         return original(self, key, revision)
 

@@ -27,7 +27,7 @@ class Node:
         async with aclosing(self._messages()) as messages:
             yield messages
 
-    async def _messages(self) -> AsyncGenerator[TailMessage, None]:
+    async def _messages(self) -> AsyncGenerator[TailMessage]:
         for first, last in self._ranges:
             commits = [
                 Commit(Revision(n), Slot(n), 0, b"c", n, "", (Change(b"k", b"v", 0),))
