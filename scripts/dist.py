@@ -2,7 +2,7 @@
 
 It is ``scripts/install`` and an archive of the wheel's files and the packages in ``requirements.lock``. Those
 are taken from this environment, where ``make setup`` has checked their hashes: neither step needs a network.
-A package that was compiled here, as plyvel may be, takes along the libraries that it was linked with.
+A package that was compiled here, such as plyvel, takes along the libraries that it was linked with.
 """
 
 from __future__ import annotations
@@ -37,11 +37,7 @@ def locked_files() -> Iterator[tuple[Path, str]]:
         wanted = Requirement(line)
         if wanted.marker is not None and not wanted.marker.evaluate():
             continue
-        try:
-            found = metadata.distribution(wanted.name)
-        except metadata.PackageNotFoundError:  # setup has unpacked the distribution's plyvel
-            remedy = "apt-get install g++ python3-dev libleveldb-dev, then make clean dist"
-            sys.exit(f"dist: {wanted} is not installed here: {remedy}")
+        found = metadata.distribution(wanted.name)
         if found.version not in wanted.specifier:
             sys.exit(f"dist: {found.name} is {found.version} here, but {wanted} is locked: make clean setup")
         for file in found.files or ():

@@ -1,7 +1,7 @@
 """Writes files and unpacks archives below the working directory, and nowhere else. For the fetcher.
 
 Links are made whatever they point to, as virtual environments need, but no path through one is written to.
-Python's own filters are not in every 3.11, and resolve absolute paths, which a task's user may not search.
+Python's own filters resolve absolute paths, which a task's user may not search.
 """
 
 from __future__ import annotations

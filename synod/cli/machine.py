@@ -253,7 +253,7 @@ def _remove_self(folder: MachineFolder, it: Machine) -> None:
             raise
 
 
-@machine.command(epilog=examples("sudo sh synod-1.1.0-x86_64-python3.11.run && sudo synod machine upgrade"))
+@machine.command(epilog=examples("sudo sh synod-1.1.0-x86_64-python3.15.run && sudo synod machine upgrade"))
 @option(
     "--force", is_flag=True, help="Go on even if another server or a tunnel is unhealthy, or being upgraded."
 )

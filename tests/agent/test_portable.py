@@ -30,7 +30,7 @@ MISSING = re.compile(
     r"(os\.(pidfd_open|P_PIDFD|memfd_create|copy_file_range|getrandom|setns|unshare)"
     r"|signal\.pidfd_send_signal|setsid=True)\b"
 )
-"""What builds against old C libraries lack, or Python 3.11 does."""
+"""What builds against old C libraries lack."""
 
 
 @pytest.fixture(params=["build", "kernel"])

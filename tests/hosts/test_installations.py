@@ -1,4 +1,4 @@
-"""The wheel, a git URL and the .run file each run the README, on the oldest and the newest Python.
+"""The wheel, a git URL and the .run file each run the README.
 
 Each is installed in ``/opt/synod``, as the manual says, but the test has its own ``/opt``.
 """
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.pythons import NEWEST, OLDEST, PROJECT, builder, interpreter, wheels
+from tests.hosts.pythons import BUILDER, INTERPRETER, PROJECT, VERSION, WHEELS
 from tests.support.readme import ROOT, follow, recipe
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
@@ -39,43 +39,43 @@ def output(*words: object) -> str:
     return done.stdout
 
 
-@pytest.fixture(scope="module", params=[NEWEST, OLDEST])
-def version(request):
-    assert builder(request.param).exists(), "first run: python -m tests.hosts.pythons"
+@pytest.fixture(scope="module", autouse=True)
+def offline():
+    assert BUILDER.exists(), "first run: python -m tests.hosts.pythons"
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("PYTHONPATH", raising=False)
         patch.setenv("PIP_NO_INDEX", "1")
         patch.setenv("PIP_NO_CACHE_DIR", "1")
-        patch.setenv("PIP_FIND_LINKS", wheels(request.param).as_uri())
+        patch.setenv("PIP_FIND_LINKS", WHEELS.as_uri())
         patch.setenv("CFLAGS", "-O0")
-        yield request.param
+        yield
 
 
 @pytest.fixture(scope="module")
-def sources(version, tmp_path_factory):
+def sources(tmp_path_factory):
     """What can be installed. The git URL gives the last commit, and the others the working tree."""
     folder = tmp_path_factory.mktemp("dist")
-    output(builder(version), ROOT / "scripts/dist.py", folder)
+    output(BUILDER, ROOT / "scripts/dist.py", folder)
     [wheel], [installer] = folder.glob("*.whl"), folder.glob("*.run")
     return {"wheel": wheel, "git": f"git+{ROOT.as_uri()}", "run": installer}
 
 
 @pytest.mark.parametrize("kind", ["wheel", "git", "run"])
-def test_an_installation_follows_the_readme(version, kind, sources, docker, tmp_path):
+def test_an_installation_follows_the_readme(kind, sources, docker, tmp_path):
     for name in ("opt", "bin", "home"):
         (tmp_path / name).mkdir()
     mounts = 'mount --bind "$0/opt" /opt && mount --bind "$0/bin" /usr/local/bin && exec "$@"'
     inside = ["unshare", "--mount", "sh", "-c", mounts, str(tmp_path)]
     if kind == "run":
-        output(*inside, "env", f"PYTHON={interpreter(version)}", "sh", sources[kind])
+        output(*inside, "env", f"PYTHON={INTERPRETER}", "sh", sources[kind])
         venv = str((tmp_path / "bin/synod").readlink().parents[1])
     else:
         venv = "/opt/synod"
-        output(*inside, interpreter(version), "-m", "venv", venv)
+        output(*inside, INTERPRETER, "-m", "venv", venv)
         output(*inside, f"{venv}/bin/pip", "install", sources[kind])
 
     synod = [*inside, f"{venv}/bin/synod"]
-    assert output(*synod, "version").startswith(f"synod {PROJECT['version']} (Python {version}.")
+    assert output(*synod, "version").startswith(f"synod {PROJECT['version']} (Python {VERSION}.")
     manual = Path(output(*synod, "--help").split()[-1])
     assert manual.is_relative_to(venv)
     output(*inside, "ls", *(manual / page.relative_to(ROOT / "docs") for page in ROOT.glob("docs/**/*.md")))

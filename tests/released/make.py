@@ -70,8 +70,7 @@ def save(target: Path, work: Path, said: dict[str, Any], *folders: str) -> None:
 
 
 def unpack(archive: tarfile.TarFile, place: Path) -> None:
-    """Extract one of our own archives. Python has filters since 3.11.4; Debian 12 has 3.11.2."""
-    archive.extraction_filter = getattr(tarfile, "data_filter", None)
+    """Extract one of our own archives."""
     archive.extractall(place)
 
 

@@ -178,7 +178,7 @@ def described(value: Any) -> Any:
 
 
 def _constructor(cls: type) -> Any:
-    """From Python 3.12 on, the signature of an enum leaves out the names of the parameters that it takes."""
+    """The signature of an enum leaves out the names of the parameters that it takes."""
     return partial(type(cls).__call__, cls) if issubclass(cls, Enum) else cls
 
 

@@ -77,7 +77,7 @@ def in_builder(script: str) -> None:
         "PYTHON",
         "-u",
         "PYTHONDONTWRITEBYTECODE",
-        "PATH=/usr/bin",
+        "PATH=/usr/local/bin:/usr/bin",
         "TMPDIR=/tmp",
         "CFLAGS=-O0 -g0",
     )

@@ -337,6 +337,13 @@ def a_damaged_installer_installs_nothing(site: Site) -> None:
     assert done.code == 1 and "incomplete or damaged" in done.err, done
 
 
+def the_installer_refuses_a_python_that_only_root_can_run(site: Site) -> None:
+    site.m4.ok(f"mkdir -m 700 /run/private && cp {PYTHON} /run/private/python")
+    site.m4.ok(f"ln -s {PYTHON.parents[1]}/lib /run/lib")  # where the copy looks for its libraries
+    done = site.m4.run(f"PYTHON=/run/private/python sh {site.installer}")
+    assert done.code == 1 and "other users cannot run /run/private/python" in done.err
+
+
 def the_installer_runs_no_code_of_the_current_directory(site: Site) -> None:
     site.m4.ok(f"cd /run && echo 'raise SystemExit(7)' > venv.py && sh {site.installer}")
 
@@ -355,4 +362,5 @@ def test_a_cluster_of_machines_from_its_installer_to_its_last_server(site: Site)
     all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site, backup)
     machines_leave_down_to_the_last_server(site, 102)
     a_damaged_installer_installs_nothing(site)
+    the_installer_refuses_a_python_that_only_root_can_run(site)
     the_installer_runs_no_code_of_the_current_directory(site)
