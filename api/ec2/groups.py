@@ -40,7 +40,7 @@ _FILTERS = {
 }
 
 
-@acts_on(f"GroupName Description VpcId DryRun {TAG_SPECIFICATIONS}")
+@acts_on(f"GroupName Description VpcId DryRun {TAG_SPECIFICATIONS}", refused="MaxRules")
 @changes
 def create_security_group(call: Call[Any], network: Network) -> Change:
     """A new group lets nothing in and everything out."""

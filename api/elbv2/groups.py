@@ -73,7 +73,7 @@ def _with_check(call: Call, old: TargetGroup) -> TargetGroup:
 @acts_on(
     f"Name Protocol ProtocolVersion Port TargetType Tags(Key Value) {_CHECK_PARAMETERS}",
     stored="VpcId IpAddressType",
-    refused="TargetControlPort",
+    refused="TargetControlPort QuicCidEncryptionEnabled",
 )
 @lookup.changes
 def create_target_group(call: Call) -> Decision:
@@ -82,6 +82,7 @@ def create_target_group(call: Call) -> Decision:
         "Protocol": ("HTTP", "HTTPS", *TCP_PROTOCOLS),
         "ProtocolVersion": ("HTTP1", "HTTP2", "GRPC"),
         "TargetControlPort": (),
+        "QuicCidEncryptionEnabled": (False,),
     }
     for name, values in served.items():
         if call.get(name) not in (None, "", *values):

@@ -63,6 +63,8 @@ def _trusting(call: Call, role: User, parameter: str) -> User:
 
 
 def _described(call: Call, role: User) -> User:
+    if call.get("MaxSigninSessionDuration") is not None:
+        raise invalid("MaxSigninSessionDuration is not supported: there is no sign-in by OAuth.")
     return replace(
         role,
         description=call.get("Description", role.description),
@@ -73,6 +75,7 @@ def _described(call: Call, role: User) -> User:
 @acts_on(
     "RoleName Path AssumeRolePolicyDocument Description PermissionsBoundary Tags(Key Value)",
     stored="MaxSessionDuration",
+    refused="MaxSigninSessionDuration",
 )
 async def create_role(call: Call) -> Json:
     name = call.get("RoleName")
@@ -115,7 +118,13 @@ async def list_roles(call: Call) -> Json:
     return wire.page(call, "Roles", below, itemgetter("RoleName"))
 
 
-@acts_on("RoleName Description", stored="MaxSessionDuration", serves="UpdateRole UpdateRoleDescription")
+@acts_on(
+    "RoleName Description",
+    stored="MaxSessionDuration",
+    ignored={"ResetMaxSigninSessionDuration": "it is never set"},
+    refused="MaxSigninSessionDuration",
+    serves="UpdateRole UpdateRoleDescription",
+)
 async def update_role(call: Call) -> Json:
     return _response(call, await store.change_role(call, lambda role: _described(call, role)))
 

@@ -21,7 +21,7 @@ passes each readable socket to a thread pool: one message's round trip on a stre
 0.15 ms without, and twice the CPU time (grpcio 1.85.1, docs/concepts/decisions.md)."""
 
 TESTED_FROM, TESTED_BELOW = (1, 80), (1, 86)
-"""The grpcio releases with which ``NO_EVENT_ENGINE`` was tested. grpcio warns about unknown experiments."""
+"""The grpcio releases that take ``NO_EVENT_ENGINE``. From 1.86, the listener always uses the engine."""
 
 
 def apply(environ: MutableMapping[str, str] = os.environ, release: str = "") -> None:

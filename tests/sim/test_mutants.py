@@ -32,6 +32,7 @@ def test_every_planted_bug_has_a_recorded_seed() -> None:
     assert witnesses().keys() == MUTANTS.keys(), "run: make mutants ARGS='--keep NAME'"
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # only under pytest
 def test_mutants_command_fails_if_a_planted_bug_is_not_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(
         MUTANTS, "harmless", Mutant("harmless", lambda _patch: None, 1, shape=only("storm_s=0.1 nodes=1"))

@@ -303,8 +303,8 @@ def parse(body: bytes, kind: type[Message]) -> list[Message]:
             fields, offset = decoder.raw_decode(source, offset)
             if not isinstance(fields, dict):
                 raise TypeError(f"expected an object, got {type(fields).__name__}")
-            messages.append(json_format.ParseDict(fields, kind(), ignore_unknown_fields=True))
-            _check_enums(fields, kind.DESCRIPTOR)
+            checked = _for_protobuf(fields, kind.DESCRIPTOR)
+            messages.append(json_format.ParseDict(checked, kind(), ignore_unknown_fields=True))
             offset = _SPACES.match(source, offset).end()  # type: ignore[union-attr]  # it matches the empty string
     except Exception as error:  # protobuf has no one class for bad input: a lone surrogate is a SystemError
         raise invalid(f"the body is not a {kind.DESCRIPTOR.name} in JSON: {str(error)[:200]!a}") from None
@@ -313,16 +313,29 @@ def parse(body: bytes, kind: type[Message]) -> list[Message]:
     return messages
 
 
-def _check_enums(fields: dict[str, Any], message: Any) -> None:
-    """Reject unknown enum names, which protobuf ignores like unknown fields: ``"GRATER"`` would be EQUAL."""
+def _for_protobuf(fields: dict[str, Any], message: Any) -> dict[str, Any]:
+    """Return ``fields`` in a form that protobuf does not misread. Raises ``ValueError``."""
+    checked = dict(fields)
     for field in message.fields:
-        given = fields.get(field.name, fields.get(field.json_name))
-        names = field.enum_type.values_by_name if field.enum_type else None
-        for value in given if isinstance(given, list) else [given]:
-            if field.message_type and isinstance(value, dict):
-                _check_enums(value, field.message_type)
-            elif names and isinstance(value, str) and not (value in names or value.isdecimal()):
-                raise ValueError(f"{field.name} is {value[:40]!r}, not one of {', '.join(names)}")
+        for name in {field.name, field.json_name} & fields.keys():
+            if isinstance(given := fields[name], list):
+                checked[name] = [_checked_value(value, field) for value in given]
+            else:
+                checked[name] = _checked_value(given, field)
+    return checked
+
+
+def _checked_value(value: Any, field: Any) -> Any:
+    if field.message_type and isinstance(value, dict):
+        return _for_protobuf(value, field.message_type)
+    if field.type == field.TYPE_BYTES and isinstance(value, str):
+        # protobuf decodes URL-safe Base64, in which Python warns of these two and will later drop them.
+        return value.replace("+", "-").replace("/", "_")
+    names = field.enum_type.values_by_name if field.enum_type else None
+    # protobuf ignores an unknown name like an unknown field: "GRATER" would be EQUAL.
+    if names and isinstance(value, str) and not (value in names or value.isdecimal()):
+        raise ValueError(f"{field.name} is {value[:40]!r}, not one of {', '.join(names)}")
+    return value
 
 
 async def _json(message: Message, size: int, form: str) -> bytes:

@@ -48,7 +48,7 @@ class GrpcioPort(grpc.GenericRpcHandler):
         )
         self._sockets: Sockets
         self._connections: dict[tuple[str, bytes], GrpcioConnection] = {}
-        self._stopping: asyncio.Task[None]
+        self._stopping: asyncio.Task[None] | None = None
 
     async def listen(self, host: str, port: int) -> int:
         address = endpoint_of(host or "::", port)
@@ -67,7 +67,8 @@ class GrpcioPort(grpc.GenericRpcHandler):
         self._stopping = asyncio.create_task(self._server.stop(LINGER_S))
 
     async def aclose(self) -> None:
-        await self._stopping
+        if self._stopping is not None:
+            await self._stopping
         await self._sockets.aclose()
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any]:
@@ -90,6 +91,9 @@ class GrpcioPort(grpc.GenericRpcHandler):
             connection = GrpcioConnection(self._dispatcher, self._sockets, caller, pem, trusted_until, forget)
             self._connections[key] = connection
         await connection.serve(context, self._dispatcher.route(path, metadata))
+        if self._stopping is not None and self._stopping.done():
+            # grpcio starts calls that it had queued even now. On a return, it would log a warning for each.
+            raise asyncio.CancelledError
 
     def close_unregistered(self) -> None:
         # Chosen now: a connection must not escape by making its first call before the sockets are closed.

@@ -150,3 +150,25 @@ async def test_a_protection_that_is_not_enforced_is_logged_with_its_resource(
                 for line in logged
                 if line["event"] == "api.parameter_warning"
             ] == [True] * bool(parameter), (call, logged)
+
+
+@pytest.mark.parametrize(
+    ("service", "operation", "others", "name", "value"),
+    [
+        ("ec2", "CreateSecurityGroup", {"GroupName": "a", "Description": "a"}, "MaxRules", 5),
+        ("elbv2", "CreateTargetGroup", {"Name": "a"}, "QuicCidEncryptionEnabled", True),
+        (
+            "iam",
+            "CreateRole",
+            {"RoleName": "a", "AssumeRolePolicyDocument": "{}"},
+            "MaxSigninSessionDuration",
+            3_600,
+        ),
+    ],
+)
+async def test_a_limit_or_protection_that_would_not_hold_is_refused(
+    tmp_path, autojump_clock, service, operation, others, name, value
+):
+    async with world(tmp_path) as here, api_process(here) as app:
+        with pytest.raises(Failed, match=name):
+            await Client(app, service)(operation, **others, **{name: value})

@@ -8,7 +8,7 @@ from importlib.metadata import version
 
 import pytest
 
-from journal.rpc.core_settings import EXPERIMENTS, NO_EVENT_ENGINE, VERBOSITY, apply
+from journal.rpc.core_settings import EXPERIMENTS, NO_EVENT_ENGINE, VERBOSITY, _installed, apply
 
 
 @pytest.mark.parametrize(
@@ -50,9 +50,4 @@ def test_installed_grpcio_accepts_the_settings_silently() -> None:
 
 
 def test_installed_grpcio_version_is_found_without_importing_grpcio() -> None:
-    environ: dict[str, str] = {}
-    apply(environ)
-    expected: dict[str, str] = {}
-    apply(expected, version("grpcio"))
-    assert environ == expected
-    assert EXPERIMENTS in environ
+    assert _installed() == version("grpcio")

@@ -18,7 +18,9 @@ from journal.rpc import methods
 from journal.rpc.call import CallFailed
 from journal.rpc.etcd import gateway, ranges, view
 from journal.rpc.etcd.api import METHODS
+from journal.rpc.etcd.gateway import parse
 from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.pb.etcd_pb2 import TxnRequest
 from journal.util.endpoints import host_port
 from tests.journal.rpc.etcd.harness import on_a_node
 from tests.support.journal.dispatcher import dispatcher_of
@@ -39,7 +41,8 @@ def test_calls_use_etcds_json_format(node):
         assert http.get("/version").json() == {"etcdserver": "3.5.30", "etcdcluster": "3.5.0"}
         assert http.get("/health").json() == {"health": "true"}
         assert http.post("/v3/lease/grant", json={"ID": 7, "TTL": "600"}).json()["TTL"] == "600"
-        http.post("/v3/kv/put", json={"key": "YQ==", "value": large, "lease": "7", "unknown": 1})
+        put = http.post("/v3/kv/put", json={"key": "YQ==", "value": large, "lease": "7", "unknown": 1})
+        assert put.is_success, put.text[:300]
         [kv] = http.post("/v3beta/kv/range", json={"key": "YQ=="}).json()["kvs"]
         revisions = {"create_revision": "2", "mod_revision": "2", "version": "1"}
         assert kv == {"key": "YQ==", "value": large, "lease": "7", **revisions}
@@ -48,6 +51,14 @@ def test_calls_use_etcds_json_format(node):
         assert http.post("/v3/cluster/member/list").json()["members"][0]["clientURLs"] == [
             "http://127.0.0.1:1"
         ]
+
+
+@pytest.mark.parametrize("key", ["+/+/", "-_-_"])
+@pytest.mark.parametrize("put", ["request_put", "requestPut"])
+def test_nested_bytes_are_read_in_either_alphabet(key, put):
+    body = json.dumps({"success": [{put: {"key": key}}]}).encode()
+    [txn] = parse(body, TxnRequest)
+    assert txn.success[0].request_put.key == b"\xfb\xff\xbf"
 
 
 @on_a_node
