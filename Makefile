@@ -57,7 +57,7 @@ $(STAMP): $(RUNTIME)
 	@sh scripts/setup $(VENV) tools
 	@touch $@
 
-setup-tests: ## Install what test-system needs: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
+setup-tests: ## Install what test-system needs: Docker, FUSE, a C++ compiler (Debian, as root; runs by itself)
 	@sh scripts/setup-tests
 
 .PHONY: dist

@@ -20,6 +20,7 @@ from cluster.secrets.policies import BALANCER
 from cluster.secrets.references import SecretMissing, text_of
 from journal.client import Journal, SnapshotPage
 from journal.errors import PermissionDenied, VaultClosed
+from journal.util.files import exists
 
 PEM_BYTES_MAX = 15_000
 """What HAProxy takes in one command."""
@@ -52,7 +53,7 @@ class Certificates:
                     wake()
 
     def has(self, name: str) -> bool:
-        return (self._folder / certificate_file(name)).exists()
+        return exists(self._folder / certificate_file(name))
 
     def hosts_in(self, name: str) -> set[str]:
         """Return the hosts of a certificate that it ``has``. Raises ``OSError``."""
@@ -101,7 +102,7 @@ class Certificates:
         new.touch(mode=0o600)
         new.write_text(pem)
         try:
-            if not file.exists() or file.read_text() != pem:
+            if not exists(file) or file.read_text() != pem:
                 await self._haproxy.check_certificate(new)
         except HaproxyError:
             why = "the secret is not a PEM certificate with its unencrypted key, or a key is too short"

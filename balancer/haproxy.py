@@ -23,6 +23,7 @@ from balancer.clients import FOLDER, patterns
 from balancer.config import FRONTEND, LIST_SUFFIX, MAP_SUFFIX, NO_AUTHORITIES, Config
 from balancer.routing import BACKEND
 from balancer.slots import Address, Slot
+from journal.util.files import exists
 from journal.util.lazy import dataclass
 
 VERSION_MIN = (2, 6)
@@ -53,7 +54,7 @@ class HaproxyTooOld(HaproxyError):
 
 def find_haproxy() -> str:
     """Return the program. Raises ``HaproxyError`` that says how to install it."""
-    found = shutil.which("haproxy") or next((path for path in _BINARIES if Path(path).exists()), None)
+    found = shutil.which("haproxy") or next((path for path in _BINARIES if exists(Path(path))), None)
     if found is None:
         raise HaproxyError("haproxy is not installed; on Debian: apt-get install haproxy")
     if (version := version_of(found)) and version < VERSION_MIN:

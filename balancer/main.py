@@ -37,7 +37,7 @@ from journal.program.skeleton import ProgramOptions, Refused, open_program, run_
 from journal.security.access import Access
 from journal.security.credentials import Tls
 from journal.security.identity import Role
-from journal.util.files import write_synced
+from journal.util.files import exists, write_synced
 from journal.util.lazy import dataclass
 
 NAME = "name"
@@ -68,7 +68,7 @@ def run(options: BalancerOptions) -> int:
 
 def retire(folder: Path) -> str:
     """End the HAProxy of a folder in which no balancer runs; return the name that its holds are under."""
-    if not (folder / NAME).exists():
+    if not exists(folder / NAME):
         raise Refused(f"{folder} is not a balancer's directory")
     with _locked(folder):
         Haproxy(folder).stop()
@@ -96,7 +96,7 @@ def _locked(folder: Path) -> Iterator[None]:
 def _name(folder: Path, journal: Journal) -> str:
     """Return the name of this folder's HAProxy: that of the balancer's identity, or one that is made once."""
     file, own = folder / NAME, journal.credentials
-    known = file.read_text() if file.exists() else ""
+    known = file.read_text() if exists(file) else ""
     host = re.sub(r"[^A-Za-z0-9-]", "-", socket.gethostname())[:30]
     name = known or f"{host}-{uuid.uuid4().hex[:8]}"
     if own is not None and own.identity.role is Role.BALANCER:
@@ -114,7 +114,7 @@ async def _run(options: BalancerOptions) -> None:
     if why := why_not_free(bind, 0):
         raise Refused(f"--bind {bind}: {why}")
     with _locked(folder):
-        if not (folder / NAME).exists():
+        if not exists(folder / NAME):
             (folder / EXEMPT).touch()
         async with open_program("balancer", options) as program:
             watched, log = program.watched, program.log

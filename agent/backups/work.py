@@ -28,6 +28,7 @@ from cluster.storage.snapshots import listed, with_baselines
 from cluster.storage.volumes import SHOWN
 from journal.client import Journal, OfferUnknown
 from journal.errors import Overloaded, Unavailable
+from journal.util.files import is_dir
 from journal.util.lazy import dataclass
 
 CLEARED_S = 30.0
@@ -107,7 +108,7 @@ class Work:
 
     @property
     def _runtime(self) -> str:
-        return PROCESS if volume_directory(self._keeper.folder, self._name).is_dir() else DOCKER
+        return PROCESS if is_dir(volume_directory(self._keeper.folder, self._name)) else DOCKER
 
     @asynccontextmanager
     async def _alone(self) -> AsyncIterator[None]:

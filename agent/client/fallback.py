@@ -31,14 +31,15 @@ from cluster.records import ContainerDefinition
 from cluster.records.logs import group_of
 from cluster.state import ClusterState, TaskView
 from journal.security.access import Access
+from journal.util.files import exists
 
 
 def has_files(place: Place) -> bool:
     """Say whether an agent's directory still has a task, or one of its streams."""
     return any(
-        container_folder(place.folder, place.task, name).parent.exists()
-        or folder_of(place.folder / STORE, (place.task, name)).exists()
-        or folder_of(place.folder / ARCHIVE, (place.task, name)).exists()
+        exists(container_folder(place.folder, place.task, name).parent)
+        or exists(folder_of(place.folder / STORE, (place.task, name)))
+        or exists(folder_of(place.folder / ARCHIVE, (place.task, name)))
         for name in place.containers
     )
 
@@ -68,7 +69,7 @@ class FallbackReader(LogReader):
                     place = find_place(state, view, container)
                 except TaskElsewhere:
                     raise away from None
-                if folder_of(place.folder / ARCHIVE, key).exists():  # only an agent converts that format
+                if exists(folder_of(place.folder / ARCHIVE, key)):  # only an agent converts that format
                     raise
                 self._direct[key] = _Direct(place, definition_of(state, view, container), self._engine(place))
                 self._cleanup.callback(self._direct[key].close)

@@ -20,7 +20,7 @@ from agent.host.trees import remove
 from agent.store.manifest import ENTRIES_MAX, PATH_BYTES_MAX, stays_inside
 from agent.volumes.archive import TOP, extract, write_tar
 from agent.volumes.store import VolumeError
-from journal.util.files import sync_path
+from journal.util.files import is_dir, sync_path
 
 MIB = 1 << 20
 CHECKSUM_BYTES = 4
@@ -188,7 +188,7 @@ def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lam
         for name in written:
             tick()
             sync_path(staging / name)
-        if not (staging / TOP).is_dir():
+        if not is_dir(staging / TOP):
             raise Invalid("is damaged: it is empty")
         (staging / TOP).rename(target)
     finally:

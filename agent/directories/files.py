@@ -26,6 +26,7 @@ from cluster import keys
 from cluster.records.bundles import FilesUse, JobFiles
 from cluster.records.jobs import Job
 from cluster.storage.bundles import files_key
+from journal.util.files import exists
 
 THREADS = 4
 REAL_S = 10.0
@@ -59,7 +60,7 @@ class FileProvider:
         Raises ``JobGone``, ``NoRoom``, and what a ``BundleKeeper`` does.
         """
         task, keeper = local.task.job, self._keeper
-        if task is None or not self.is_needed(local) or (home / FILES).exists():
+        if task is None or not self.is_needed(local) or exists(home / FILES):
             return ""
         files, user = await self._files_of(task.job), await trio.to_thread.run_sync(self._user_of, local)
         look = partial(trio.to_thread.run_sync, is_real, files, user, abandon_on_cancel=True)  # it may hang

@@ -56,7 +56,7 @@ from cluster.codec import RecordInvalid
 from cluster.records import StopCode, TaskStatus
 from cluster.records.tasks import JobTask
 from cluster.syntax import index_sets
-from journal.util.files import sync_path
+from journal.util.files import exists, is_dir, sync_path
 from journal.util.lazy import dataclass
 
 SAVED = "saved.json"
@@ -123,7 +123,7 @@ class DirectoryKeeper:
                     self.tell(local, note)
                 if problem := await self._provide_inputs(local.id, task, home):
                     return FAILED + problem
-                if task.attempt > 1 and not (home / CHECKPOINT).exists():
+                if task.attempt > 1 and not exists(home / CHECKPOINT):
                     await self._provide_checkpoint(local, task, home)
                 return ""
             return STOPPED
@@ -157,7 +157,7 @@ class DirectoryKeeper:
         return create_home(home.parent)
 
     async def _provide_inputs(self, reader: str, task: JobTask, home: Path) -> str:
-        if not (task.inputs or task.paired_inputs) or (home / INPUTS).exists():
+        if not (task.inputs or task.paired_inputs) or exists(home / INPUTS):
             return ""
         places = await self.sources.inputs(task)
         while True:
@@ -195,7 +195,7 @@ class DirectoryKeeper:
         remove(staging)
         _open_directory(staging)
         for source, (place, is_array) in places.items():
-            if not (staging / place).parent.exists():
+            if not exists((staging / place).parent):
                 _open_directory((staging / place).parent)
             shutil.copytree(self.fetcher.tree(source), staging / place, symlinks=True, copy_function=copy)
             if is_array:
@@ -426,7 +426,7 @@ def _write(home: Path, saved: Saved) -> None:
 def _clear(home: Path) -> None:
     with suppress(OSError):
         for path in list(home.iterdir()):
-            if path.name != BOOT and path.is_dir():
+            if path.name != BOOT and is_dir(path):
                 remove(path)
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import trio
 
 from agent.docker.failures import Failed
+from journal.util.files import exists
 
 MARK = "attached"
 ATTACH_S_MAX = 60.0
@@ -30,7 +31,7 @@ def claim(folder: Path) -> bool:
 async def until_claimed(folder: Path) -> None:
     """Raises ``Failed`` if its user is gone."""
     with trio.move_on_after(ATTACH_S_MAX):
-        while not (folder / MARK).exists():  # noqa: ASYNC110
+        while not exists(folder / MARK):  # noqa: ASYNC110
             await trio.sleep(POLL_S)
         return
     raise Failed(f"CannotStartContainerError: nobody attached to it within {ATTACH_S_MAX:g} s")

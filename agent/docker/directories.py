@@ -8,6 +8,7 @@ from typing import Any
 from agent.decide.model import LocalTask
 from agent.docker.failures import Failed
 from agent.host.job_directories import FILES, IN_CONTAINER, INPUTS, VARIABLES, create
+from journal.util.files import is_dir
 
 
 def with_directories(config: dict[str, Any], local: LocalTask, task_folder: Path) -> dict[str, Any]:
@@ -37,5 +38,5 @@ def _require(working_directory: PurePosixPath, files: Path) -> None:
     for name in below.parts:
         if name == ".." or (files := files / name).is_symlink():  # only the container can tell where to
             return
-        if not files.is_dir():
+        if not is_dir(files):
             raise Failed(f"CannotStartContainerError: the job's files have no directory {below}")

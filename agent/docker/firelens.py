@@ -17,6 +17,7 @@ from typing import Any
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from cluster.records import ContainerDefinition, Secret
+from journal.util.files import exists
 
 DRIVER, ROUTER = "awsfirelens", "firelensConfiguration"
 FOLDER = ".firelens"
@@ -79,7 +80,7 @@ def _address(folder: Path) -> Path:
     try:
         socket.parent.mkdir(parents=True, exist_ok=True)
         for other in link.parent.glob(f"{LINK_PREFIX}*"):
-            if not other.exists():  # its agent's directory was deleted
+            if not exists(other):  # its agent's directory was deleted
                 other.unlink(missing_ok=True)
         if not link.is_symlink():
             link.symlink_to(socket.parent)

@@ -32,6 +32,7 @@ from agent.docker.bridges import OPTION, gateway_of
 from agent.net.engine import apply, has_other_backend, read_rules
 from agent.net.tables import Table
 from agent.supervisor import write_json
+from journal.util.files import exists
 from journal.util.lazy import dataclass
 
 NOTE = "docker-rules.json"
@@ -100,7 +101,7 @@ class EngineRules:
         if not has_dockers_chains(self._remembered.rules):  # it leaves the firewall alone, or uses nftables
             wanted = replace(wanted, ports=())
         if script := mending(wanted, present):
-            if not self._note.exists():  # by which ``synod down`` knows that there are chains
+            if not exists(self._note):  # by which ``synod down`` knows that there are chains
                 self._remember(self._remembered)
             await trio.to_thread.run_sync(apply, script)
 

@@ -35,6 +35,7 @@ from agent.sandbox.task import checked_limits, user_of
 from agent.supervision.reasons import OUT_OF_MEMORY
 from cluster.containers.sandbox import ATTRIBUTE, MEMORY_MIB_DEFAULT, UNAVAILABLE, memory_mib
 from cluster.records import Sandbox
+from journal.util.files import exists
 
 GVISOR = "runsc"
 GVISOR_THREADS, GVISOR_THREADS_EACH = 512, 32
@@ -123,7 +124,7 @@ class Sandboxes:
 
     async def judged(self, state: ContainerState, folder: Path, *, had_oom_kill: bool) -> ContainerState:
         """Return a container's state with its guard's verdict. One that runs without a guard is killed."""
-        if state.phase is Phase.CREATED or not (folder / LOCK).exists():
+        if state.phase is Phase.CREATED or not exists(folder / LOCK):
             return state
         if state.phase is Phase.RUNNING:
             if not _is_guarded(folder):

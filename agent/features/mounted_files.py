@@ -25,6 +25,7 @@ from cluster.codec import RecordInvalid
 from cluster.records import HostVolume
 from cluster.records.bundles import ProjectFiles
 from cluster.storage.bundles import files_key
+from journal.util.files import exists
 
 COPY = "mounted"
 """In a task's directory."""
@@ -37,7 +38,7 @@ class MountedFiles(Feature):
 
     async def prepare(self, local: LocalTask) -> str:
         files, copy = local.task.project_files, self._copy_of(local)
-        if files is None or copy.exists():
+        if files is None or exists(copy):
             return ""
         async with AsyncExitStack() as held:
             if (problem := await self.fetch(local, held)) or not await self._needs_copy(files):
@@ -69,7 +70,7 @@ class MountedFiles(Feature):
     def before_start(self, local: LocalTask) -> LocalTask:
         if (files := local.task.project_files) is None:
             return local
-        if not ((copy := self._copy_of(local)).exists() or self.context.options.confine):
+        if not (exists(copy := self._copy_of(local)) or self.context.options.confine):
             return local
         paths = {path: str(copy / os.path.relpath(path, files.directory)) for path in files.sent}
         volumes = tuple(

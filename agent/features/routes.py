@@ -30,6 +30,7 @@ from cluster.records.memberships import ipv4_or_empty
 from cluster.records.names import is_ipv4
 from journal.errors import JournalError
 from journal.util.endpoints import address_of
+from journal.util.files import exists
 
 LOOK_AGAIN_S = 30.0
 """So often missing tools are looked for."""
@@ -59,7 +60,7 @@ class Routes(Feature):
     @classmethod
     async def open(cls, context: Context) -> Self | None:
         if context.network is None or not context.network.subnet:
-            if (context.folder.path / tunnel.KEY).exists():  # it had a subnet before
+            if exists(context.folder.path / tunnel.KEY):  # it had a subnet before
                 with suppress(OSError):
                     await trio.to_thread.run_sync(tunnel.remove, context.agent.instance, context.folder.path)
             return None
@@ -101,7 +102,7 @@ class Routes(Feature):
 
     async def _look_at_tools(self) -> None:
         self._looked_at, folder = trio.current_time(), self.context.folder.path
-        if self._own.public_key and (folder / tunnel.KEY).exists():
+        if self._own.public_key and exists(folder / tunnel.KEY):
             return
         key = ""
         if self.context.options.wireguard == OFF:

@@ -29,6 +29,7 @@ from agent.host.counters import Counters
 from agent.host.size import CPU_UNITS_A_CORE, MOUNTS, OWN_GROUPS, mounts, read_or_empty
 from cluster.containers.sandbox import memory_mib
 from cluster.records import ContainerDefinition
+from journal.util.files import is_dir
 from journal.util.lazy import dataclass
 
 PARENT_DEFAULT = "synod"
@@ -187,7 +188,7 @@ class Cgroups:
     def _of(self, task: str) -> Cgroups:
         """Return the groups that a task is in."""
         earlier = self._earlier
-        return earlier if earlier and (earlier._roots["memory"] / earlier.base / task).is_dir() else self
+        return earlier if earlier and is_dir(earlier._roots["memory"] / earlier.base / task) else self
 
     def path(self, task: str) -> str:
         """Return a task's group as Docker wants to hear of it."""
@@ -405,7 +406,7 @@ def _delegated(root: Path, groups: str) -> str:
 def _groups(folder: Path) -> list[Path]:
     """Return the groups in a group."""
     try:
-        return [entry for entry in folder.iterdir() if entry.is_dir()]
+        return [entry for entry in folder.iterdir() if is_dir(entry)]
     except FileNotFoundError:
         return []
 

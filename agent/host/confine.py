@@ -19,6 +19,7 @@ from agent.supervisor import write_json
 from agent.task_hooks import TaskHooks
 from cluster.containers.confinement import CONFINES, Confinement
 from cluster.containers.runtimes import DOCKER
+from journal.util.files import exists
 
 NOTE = "confined.json"
 """Exists while the agent is confined. Its modification time is when that began."""
@@ -43,13 +44,13 @@ def prepare(
     note = folder / NOTE
     try:
         if confinement is None:
-            if note.exists():
+            if exists(note):
                 log.warning("agent.unconfined", why="it ran with --confine before, and now runs any task")
                 note.unlink()
             return {}
         if confinement.runtime != DOCKER and _can_link_any_file():
             raise FolderError(f"--confine: {_LINKS_UNPROTECTED}")
-        if not note.exists():
+        if not exists(note):
             write_json(str(note), {})
         if confinement.runtime != DOCKER:
             _close(opened, log)
@@ -72,7 +73,7 @@ class Tenants(TaskHooks):
         if not self._must_close:
             return only_containers
         try:
-            if (folder / TENANTS_NOTE).exists():
+            if exists(folder / TENANTS_NOTE):
                 with suppress(Unsupported):  # tenants' tasks wait for it
                     self._close()
         except OSError as error:
@@ -96,7 +97,7 @@ def unconfined_specs(task: Path) -> Iterator[dict[str, Any]]:
     """Yield the specs of a task's containers that have not ended, and are neither confined nor root."""
     for file in (*task.glob("[!.]*/spec.json"), *task.glob("[!.]*/restart.*/spec.json")):
         spec, process = read_json(file) or {}, read_json(file.with_name("process.json"))
-        is_left = is_alive(process) if process else not file.with_name("exit.json").exists()
+        is_left = is_alive(process) if process else not exists(file.with_name("exit.json"))
         if is_left and spec.get("user") and spec["user"][0] != 0 and not spec.get("noNewPrivileges"):
             yield spec
 

@@ -45,6 +45,7 @@ from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
 from cluster.records import Task, TaskDefinition
 from journal.types import Revision
+from journal.util.files import exists, is_dir
 from journal.util.lazy import dataclass
 
 VOLUMES = "volumes"
@@ -152,7 +153,7 @@ class AgentFolder:
                 )
             _check_runtime(path, identity, runtime)
             for folder in (path / "tasks").iterdir():
-                if not (folder / "task.json").exists():  # a removal that was interrupted, with its logs
+                if not exists(folder / "task.json"):  # a removal that was interrupted, with its logs
                     _discard(path, folder)
             with suppress(OSError):  # now, because a task may fill the disk
                 (path / TRASH).mkdir(0o700, exist_ok=True)
@@ -226,7 +227,7 @@ class AgentFolder:
         found: dict[str, LocalTask] = {}
         for folder in sorted((self.path / "tasks").iterdir()):
             file = folder / "task.json"
-            if file.exists():  # a folder without one is a write that never finished, or a removal
+            if exists(file):  # a folder without one is a write that never finished, or a removal
                 found[folder.name] = _read_task(file, self.identity)
         return found
 
@@ -289,7 +290,7 @@ class AgentFolder:
         with suppress(OSError):
             for each in list((self.path / TRASH).iterdir()):
                 trees.remove(each)
-                if replace_with_file and each.is_dir():
+                if replace_with_file and is_dir(each):
                     replace_with_file(each)
                 with suppress(OSError):
                     each.unlink()
@@ -313,7 +314,7 @@ def log_files(agent_folder: Path, task: str, container: str) -> list[Path]:
     """Return the container's log files that exist, oldest first."""
     folder = container_folder(agent_folder, task, container)
     older = [path for path in folder.glob("log.*") if path.suffix[1:].isdigit()]
-    newest = [folder / "log"] if (folder / "log").exists() else []
+    newest = [folder / "log"] if exists(folder / "log") else []
     spool = [path for path in folder.glob(f"{SPOOL}.*") if path.suffix[1:].isdigit()]
     older.sort(key=lambda path: -int(path.suffix[1:]))
     return older + newest + sorted(spool, key=lambda path: int(path.suffix[1:]))
@@ -384,7 +385,7 @@ def _recover(path: Path) -> None:
     is_marked = _is_marked(path)
     redo.recover(str(path), OWNER, lambda _file: is_marked)
     for owner in redo.owners(str(path)):
-        redo.recover(str(path), owner, lambda file: path.joinpath(*file.split("/")[:2], "task.json").exists())
+        redo.recover(str(path), owner, lambda file: exists(path.joinpath(*file.split("/")[:2], "task.json")))
 
 
 def _is_marked(path: Path) -> bool:

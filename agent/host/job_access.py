@@ -23,6 +23,7 @@ from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.host.job_directories import CHECKPOINT, FILES, INPUTS, OUTPUT, home_of
 from agent.host.room import NoRoom, check_room
+from journal.util.files import exists
 
 _DUE = "unowned"
 """In a task's home, while its directories are yet to be handed over."""
@@ -77,7 +78,7 @@ def _give_inputs(home: Path, owner: Owner | None) -> None:
             mode, path = entry.facts.st_mode, entry.path
             if not mode >> 6 & 0o5 & ~mode:
                 continue
-            is_copied = (copy := Path(copies, str(entry.facts.st_ino))).exists()
+            is_copied = exists(copy := Path(copies, str(entry.facts.st_ino)))
             if not (is_copied or (stat.S_ISREG(mode) and entry.facts.st_nlink > 1)):
                 _give(path, mode, owner, shared=0o5)
                 continue
@@ -99,7 +100,7 @@ def _give(path: str, mode: int, owner: Owner | None, *, shared: int) -> None:
 
 def _entries(top: Path) -> Iterator[_Entry]:
     """Yield a tree's directories and files. A task of the same user may be swapping links in meanwhile."""
-    for _, _, files, directory in os.fwalk(top) if top.exists() else ():
+    for _, _, files, directory in os.fwalk(top) if exists(top) else ():
         for name in (".", *files):
             trio.from_thread.check_cancelled()
             handle = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=directory)

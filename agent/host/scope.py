@@ -22,6 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from agent.host.size import mounts, read_or_empty
+from journal.util.files import is_dir
 
 SLICE = "synod.slice"
 TASKS_WEIGHT = 20
@@ -157,7 +158,7 @@ def managed_root(mountinfo: str) -> Path | None:
     """Return the mount of version 2, if it has the memory controller and systemd manages it."""
     root = next((Path(mount.point) for mount in mounts(mountinfo) if mount.version == 2), None)
     has_memory = root is not None and "memory" in read_or_empty(root / "cgroup.controllers").split()
-    return root if has_memory and UNITS.is_dir() else None
+    return root if has_memory and is_dir(UNITS) else None
 
 
 def own_unit(root: Path, groups: str) -> Path | None:

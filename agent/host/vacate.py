@@ -17,6 +17,7 @@ from pathlib import Path
 from agent.host import scope
 from agent.host.size import MOUNTS, OWN_GROUPS, read_or_empty
 from agent.supervision.state import put_text, read_json
+from journal.util.files import exists
 
 OWN = ("agent", ".control")
 """The unit's subgroups that have no tasks."""
@@ -41,7 +42,7 @@ def vacate(unit: Path, home: Path, folder: Path) -> None:
 def _move(old: Path, new: Path) -> None:
     new.mkdir(exist_ok=True)
     for name in LIMITS:
-        if (limit := read_or_empty(old / name)) and (new / name).exists():
+        if (limit := read_or_empty(old / name)) and exists(new / name):
             (new / name).write_text(limit)
     _pass_on(old, new)
     for group in _subgroups(old):

@@ -29,6 +29,7 @@ from agent.logs.lines import (
 )
 from agent.process.files import attempt_folder
 from agent.supervisor import MARK_BYTES, SPOOL, TIMES
+from journal.util.files import exists
 from journal.util.lazy import dataclass
 
 TRIES = 10
@@ -54,7 +55,7 @@ class Output(ExitStack):
     def __init__(self, agent_folder: Path, task: str, container: str) -> None:
         super().__init__()
         folder = attempt_folder(container_folder(agent_folder, task, container))[0]
-        self.ended = (folder / "exit.json").exists()  # looked at first: what comes later is seen
+        self.ended = exists(folder / "exit.json")  # looked at first: what comes later is seen
         self._pieces: list[_Piece] = []
         try:
             self._open(agent_folder, task, container)

@@ -123,6 +123,7 @@ def _fetch(download: dict[str, Any], writer: Writer, certificates: str) -> None:
 def _get(url: parse.SplitResult, certificates: str) -> Any:
     """Return the response. Redirects lead only to HTTP and HTTPS, and without the credentials."""
     context = ssl.create_default_context()
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as ``journal.util.trust`` does, which the kit lacks
     if certificates:
         context.load_verify_locations(certificates)
     opener = request.OpenerDirector()

@@ -28,6 +28,7 @@ from agent.decide.model import LocalTask
 from agent.host import trees
 from agent.mesos.sandbox import home_of, sandbox_of
 from agent.supervision.container import KILLED
+from journal.util.files import exists
 
 BYTES_MAX = 16 << 30
 FILES_MAX = 500_000
@@ -55,7 +56,7 @@ def script(name: str) -> list[str]:
 
 async def discard_earlier(task_folder: Path) -> None:
     """Delete the sandbox of a task that has not started. Raises ``OSError``."""
-    if (home := home_of(task_folder)).exists():
+    if exists(home := home_of(task_folder)):
         aside = home.rename(f"{home}-{uuid.uuid4().hex}")  # its fetcher may still be exiting
         await trio.to_thread.run_sync(trees.remove, aside, abandon_on_cancel=True)
 

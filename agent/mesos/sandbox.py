@@ -19,6 +19,7 @@ from agent.decide.model import LocalTask
 from cluster.fit.demands import MESOS_SANDBOXES
 from cluster.records import NetworkBinding
 from cluster.records.frameworks import DISK
+from journal.util.files import exists
 
 IN_CONTAINER = "/mnt/mesos/sandbox"
 STREAMS = ("stdout", "stderr")
@@ -44,7 +45,7 @@ def create(task_folder: Path, user: tuple[int, int] | None = None, *, for_anyone
     image knows.
     """
     home, sandbox = home_of(task_folder), sandbox_of(task_folder)
-    if sandbox.exists():
+    if exists(sandbox):
         return sandbox
     home.mkdir(0o700, parents=True, exist_ok=True)
     staged = home / "staged"

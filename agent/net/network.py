@@ -59,6 +59,7 @@ from agent.host.scope import SLICE
 from agent.net.uplinks import link_mtu
 from agent.supervisor import write_json
 from cluster.records import NetworkInterface
+from journal.util.files import exists
 
 NOTE = "network.json"
 """In the agent's folder: its subnet. In a task's: its address."""
@@ -259,7 +260,7 @@ class TaskNetwork:
             interface = NetworkInterface(private_ipv4_address=str(address), mac_address=mac_of(address))
             write_json(str(note), interface.to_map())
         name = link_of(self._network.name, picked)
-        if (NAMES / name).exists():
+        if exists(NAMES / name):
             run("ip", "netns", "del", name)
         run("ip", "netns", *(("add", name) if pid is None else ("attach", name, str(pid))))
         try:

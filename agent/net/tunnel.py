@@ -29,6 +29,7 @@ from agent.decide.tunnel import (
 )
 from agent.net.network import run
 from journal.security.authority import write_atomically
+from journal.util.files import exists
 
 KEY = "wireguard.key"
 """In the agent's directory."""
@@ -85,7 +86,7 @@ def look(name: str) -> Setup:
         ),
     )
     link = tunnel_of(name)
-    if not (SETTINGS / link).exists():
+    if not exists(SETTINGS / link):
         return setup
     [facts] = json.loads(run("ip", "-j", "addr", "show", "dev", link))
     addresses = frozenset(each["local"] for each in facts["addr_info"] if each["family"] == "inet")

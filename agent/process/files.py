@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from agent.supervision.state import is_alive, read_json
+from journal.util.files import exists
 
 __all__ = ["RESTART", "attempt_folder", "is_alive", "read_json", "restarts"]
 
@@ -26,4 +27,4 @@ def restarts(base: Path) -> dict[int, Path]:
     except FileNotFoundError, NotADirectoryError, PermissionError:
         return {}
     folders = (base / name for name in names)
-    return {int(each.name.removeprefix(RESTART)): each for each in folders if (each / "spec.json").exists()}
+    return {int(each.name.removeprefix(RESTART)): each for each in folders if exists(each / "spec.json")}

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from agent.process.names import NSCD
 from agent.supervision.isolation import protect
+from journal.util.files import exists
 
 PASSWD, GROUP = Path("/etc/passwd"), Path("/etc/group")
 
@@ -53,7 +54,7 @@ def account_files(folder: Path, user: tuple[int, int, list[int]], home: str) -> 
 
 
 def _extended(file: Path, lines: list[str]) -> bytes:
-    known = file.read_bytes().splitlines() if file.exists() else []
+    known = file.read_bytes().splitlines() if exists(file) else []
     return b"".join(line + b"\n" for line in (*known, *map(os.fsencode, lines)))
 
 

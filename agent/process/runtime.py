@@ -54,6 +54,7 @@ from agent.supervisor import boot_id, write_json
 from agent.task_hooks import STANDALONE, Link, Linked
 from cluster.records import HealthCheck, NetworkBinding
 from journal.program.pidfd import open_pidfd, send_signal
+from journal.util.files import exists
 
 POLL_S = 0.05
 RETRY_S = 1.0
@@ -287,7 +288,7 @@ class ProcessRuntime(Linked):
             _kill_abandoned(folder)
             return
         process = read_json(f"{folder}/process.json")
-        is_orphan = (folder / "output").exists() and not _is_locked(folder) and is_alive(process)
+        is_orphan = exists(folder / "output") and not _is_locked(folder) and is_alive(process)
         if is_orphan and await self._supervisors.request(folder, {}, adopts=True):
             return
         handle = _pidfd(read_json(f"{folder}/supervisor.json"))
@@ -308,7 +309,7 @@ class ProcessRuntime(Linked):
         account, is_confined = None, self._is_confined or local.task.confined
         if local.task.confined:
             close_volumes(self._folder)
-        if is_confined or (self._folder / TENANTS_NOTE).exists():
+        if is_confined or exists(self._folder / TENANTS_NOTE):
             account = family_id(self._folder, local.definition.family)
             reserve(base.parent, account)
         if not (told or has_network):

@@ -35,6 +35,7 @@ from agent.supervisor import SPOOL
 from cluster.records import ContainerDefinition, NetworkBinding, NetworkMode, Protocol, Volume
 from cluster.records.logs import group_of
 from cluster.records.pins import pinned_volumes
+from journal.util.files import exists, is_dir
 from journal.util.lazy import dataclass
 
 LOG_BYTES_MAX_DEFAULT = 10 * 1024 * 1024
@@ -114,7 +115,7 @@ def make_spec(
         }
     limits = logs.of_buffer() if group_of(container) else log_limits(container, logs)
     # A restart goes on in the files of its first start, which an earlier agent may have begun.
-    log = SPOOL if group_of(container) and not (base / "log").exists() else "log"
+    log = SPOOL if group_of(container) and not exists(base / "log") else "log"
     health = container.health_check
     volumes = volume_paths(local, container, base.parent, user, file_systems or {})
     groups = _open_pinned(local, container, base.parent.parent.parent, user, is_confined=account is not None)
@@ -325,7 +326,7 @@ def volume_paths(
 
 def _pinned_path(name: str, task_folder: Path) -> Path:
     path = volume_directory(task_folder.parent.parent, name)
-    if not path.is_dir():
+    if not is_dir(path):
         raise Unfit(f"volume {name}: {path} does not exist")
     return path
 
@@ -396,7 +397,7 @@ def _volume_path(
     """Return the folder of a volume: the host's, a file system's, or one that lives as long as the task."""
     shared = shared_folder(volume, file_systems)
     if shared is not None:
-        if not Path(shared).is_dir():
+        if not is_dir(Path(shared)):
             raise Unfit(f"volume {volume.name}: directory {shared} does not exist")
         return Path(shared)
     if volume.host and volume.host.source_path:
@@ -416,7 +417,7 @@ def read_only_paths(
     names = sorted({mount.source_volume for mount in mounts} - writable)
     if names and os.geteuid() != 0:
         raise Unfit(f"volume {names[0]} is read-only, which only an agent that runs as root can enforce")
-    return [str(volumes[name]) for name in names if volumes[name].exists()]
+    return [str(volumes[name]) for name in names if exists(volumes[name])]
 
 
 def _environment(

@@ -32,6 +32,7 @@ from cluster.keys import uuid_of
 from cluster.records import ContainerStatus, NetworkMode, TaskStatus
 from cluster.records.logs import group_of, stream_name
 from journal.http import Limits, Reply, Request, Respond, json_reply, text
+from journal.util.files import exists
 
 ROOT = "v4"
 PORT_FILE, OWN_PORT_FILE = "metadata.json", "metadata-own.json"
@@ -75,7 +76,7 @@ async def listen_for_runtime(
 ) -> tuple[list[trio.SocketListener], dict[str, str]]:
     """The same for the tasks of one runtime. An agent can gain or lose the other one."""
     own = folder / f"metadata-{runtime}.json"
-    if not own.exists():
+    if not exists(own):
         with suppress(OSError):
             own.write_bytes((folder / PORT_FILE).read_bytes())
     return await listen_for_tasks(folder, host, log, own.name)

@@ -21,6 +21,7 @@ from agent.sessions import on_terminal
 from agent.sessions.command import CannotRun, Command, Say, Start, Wanted
 from agent.sessions.frames import DATA_MAX, Kind
 from agent.sessions.processes import end_session, signal_process
+from journal.util.files import exists
 from journal.util.lazy import dataclass
 
 END_OF_INPUT = b"\x04"
@@ -34,7 +35,7 @@ LEFT_BYTES_MAX = 1 << 20
 def words_beside(agent_folder: Path, task: str, container: str, command: Sequence[str]) -> list[str]:
     """Return what runs a command beside a process. Raises ``CannotRun`` unless that is running."""
     folder = attempt_folder(container_folder(agent_folder, task, container))[0]
-    if not (folder / "process.json").exists() or (folder / "exit.json").exists():
+    if not exists(folder / "process.json") or exists(folder / "exit.json"):
         raise CannotRun(f"container {container} of task {task} does not run")
     if (read_json(folder / "spec.json") or {}).get("isSandbox"):
         raise CannotRun(f"task {task} is a process in a sandbox, which no other command can enter")

@@ -27,7 +27,7 @@ from agent.store.manifest import Entry, StoreError, Type, on_disk, shown
 from agent.store.transfer import Changed, copy_checked
 from cluster.records.bundles import BYTES_MAX_DEFAULT
 from cluster.storage.bundles import team_id
-from journal.util.files import sync_path
+from journal.util.files import exists, sync_path
 
 LISTED, LINKED, MANIFESTS = "blobs", "linked", "manifests"
 SYNCS_AT_ONCE = 16
@@ -168,7 +168,7 @@ class Blobs:
             list(threads.map(sync_path, (path for _, path in files)))
         for entry, path in files:
             with self._counting:
-                is_new = not (blob := self.path(team, entry)).exists()
+                is_new = not exists(blob := self.path(team, entry))
                 path.replace(blob)
                 if is_new:
                     self.count(blob, entry.size)

@@ -29,7 +29,7 @@ from agent.logs.store import DROPPED
 from agent.store.blobs import Blobs, Owner
 from agent.store.manifest import BLOCK_BYTES
 from cluster.kinds import digest
-from journal.util.files import sync_path, write_synced
+from journal.util.files import exists, sync_path, write_synced
 
 OF_JOBS = "job-logs"
 """The directory in the agent's."""
@@ -120,7 +120,7 @@ class JobLogs:
             link.unlink(missing_ok=True)
 
     def _rows(self, query: str, *values: object) -> list[sqlite3.Row]:
-        if self._database is None and not self._file.exists():
+        if self._database is None and not exists(self._file):
             return []
         with self._transaction() as database:
             return database.execute(query, values).fetchall()

@@ -27,6 +27,7 @@ from cluster.containers.runtimes import PROCESS
 from cluster.records import DockerVolume, HostVolume, Volume
 from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import pinned_volumes
+from journal.util.files import is_dir, is_file
 
 IGNORED = "ignored-volumes"
 """In the agent's directory: a file for each Docker volume that is ignored."""
@@ -149,7 +150,7 @@ class BothStores:
         return self._directories if self._is_directory(name) or self._is_ignored(name) else self._engine
 
     def _is_ignored(self, name: str) -> bool:
-        return (self._folder / IGNORED / name).is_file()
+        return is_file(self._folder / IGNORED / name)
 
     def _is_directory(self, name: str) -> bool:
-        return volume_directory(self._folder, name).is_dir()
+        return is_dir(volume_directory(self._folder, name))

@@ -18,6 +18,7 @@ from agent.volumes import archive
 from agent.volumes.mounts import ID_CHARACTERS, id_at, mount_points
 from agent.volumes.store import Export, Found, Receive, Send, VolumeError, flush
 from cluster.records import DockerVolume
+from journal.util.files import exists, is_dir
 
 
 class DirectoryStore:
@@ -29,7 +30,7 @@ class DirectoryStore:
 
     async def survey(self) -> tuple[str, dict[str, Found]]:
         def run() -> dict[str, Found]:
-            there = (each for each in self._folder.glob(f"{VOLUMES}/*/{archive.TOP}") if each.is_dir())
+            there = (each for each in self._folder.glob(f"{VOLUMES}/*/{archive.TOP}") if is_dir(each))
             points = mount_points()
             return {
                 data.parent.name: Found(id=id_at(_written_id(data), data, points), directory=str(data))
@@ -92,7 +93,7 @@ class DirectoryStore:
 
 def has_directory(folder: Path, name: str) -> bool:
     """Say whether the agent's directory has a volume, or the remains of one."""
-    return volume_directory(folder, name).parent.is_dir()
+    return is_dir(volume_directory(folder, name).parent)
 
 
 async def rename(folder: Path, name: str, new_name: str) -> None:
@@ -104,7 +105,7 @@ async def rename(folder: Path, name: str, new_name: str) -> None:
 
 def _written_id(data: Path) -> str:
     file = data.with_name("id")
-    return file.read_text("ascii", "replace")[:ID_CHARACTERS] if file.exists() else ""
+    return file.read_text("ascii", "replace")[:ID_CHARACTERS] if exists(file) else ""
 
 
 def _delete(directory: Path) -> None:

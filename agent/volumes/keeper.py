@@ -42,6 +42,7 @@ from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.errors import JournalError, PermissionDenied
 from journal.offers import prefix_range
+from journal.util.files import exists
 from journal.util.lazy import dataclass
 from journal.versions import Record as Stored
 
@@ -147,7 +148,7 @@ class VolumeKeeper:
 
     def is_partial(self, name: str) -> bool:
         """Say whether filling a volume has begun and not ended: then it counts as absent."""
-        return (self._seeding / name).exists()
+        return exists(self._seeding / name)
 
     def note_of(self, name: str) -> bytes:
         """Return what a partial volume was marked with. Raises ``OSError``."""

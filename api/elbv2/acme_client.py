@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 import re
+import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
@@ -20,6 +21,7 @@ from josepy.errors import Error as JoseError
 from josepy.json_util import encode_b64jose, field
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
+from requests.adapters import HTTPAdapter
 
 from api.elbv2.acme_keys import OrderFailed, private_key
 from cluster.records.certificates import AcmeSettings
@@ -47,6 +49,9 @@ class _Session:
         self._settings, self._host = settings, host
         self._net = client.ClientNetwork(account, alg=ES256, user_agent="synod", timeout=REQUEST_TIMEOUT_S)
         self._net.session.hooks["response"].append(self._note_response)
+        # requests loads the authorities into it. Its own context is too strict: see ``journal.util.trust``.
+        adapter = cast(HTTPAdapter, self._net.session.get_adapter("https://"))
+        adapter.poolmanager.connection_pool_kw["ssl_context"] = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._is_gone = False
         self.retry_after_s = 0.0
         """What the CA's last response asked for."""

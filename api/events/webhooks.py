@@ -21,6 +21,7 @@ import trio
 from api.events import addresses, documents
 from api.events.retries import Undelivered
 from cluster.records.events import Endpoint
+from journal.util.trust import outside_context
 
 TIMEOUT_S = 15.0
 CONNECT_TIMEOUT_S = 5.0
@@ -93,7 +94,7 @@ async def _allowed_addresses(url: httpx.URL, networks: Sequence[str], own: Colle
 
 @cache
 def _trust() -> ssl.SSLContext:
-    return ssl.create_default_context()
+    return outside_context()
 
 
 async def _post_to(

@@ -17,6 +17,7 @@ from journal.rpc import fields
 from journal.rpc.etcd import encoding
 from journal.rpc.server import tail_encoding
 from journal.space import passes, plain
+from journal.util.files import exists
 
 NOTE: Final = ".compiled"
 """Suffix of the file next to the source that holds the hex SHA-256 of the source that was compiled."""
@@ -34,7 +35,7 @@ COMPILED: Final = tuple(
 def check_compiled(stems: tuple[Path, ...] = COMPILED, included: Path = INCLUDED) -> None:
     """Raise ``ValueError`` if one of the compiled modules is out of date."""
     for stem in stems:
-        if (note := stem.with_suffix(NOTE)).exists():
+        if exists(note := stem.with_suffix(NOTE)):
             source = b"".join(stem.with_suffix(suffix).read_bytes() for suffix in SOURCES)
             if note.read_text() != sha256(source + included.read_bytes()).hexdigest():
                 raise ValueError(f"{stem}.py has changed since it was compiled: run `make setup`")

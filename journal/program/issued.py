@@ -27,6 +27,7 @@ from journal.security.keyring import OPERATOR
 from journal.security.records import ISSUED, issued_key, read_issued, revoked_key
 from journal.security.registrar import Registrar
 from journal.snapshots.origin import Origin
+from journal.util.files import exists
 from journal.versions import Record
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ async def record_issued(node: Node, access: Access, origin: Origin | None, log: 
     folder = access.credentials.folder
     registrar = Registrar(folder)
     # Earlier releases did not queue the first operator's certificate, so check it once per start.
-    first = [file for file in (folder / OPERATOR / OWN,) if file.exists()]
+    first = [file for file in (folder / OPERATOR / OWN,) if exists(file)]
     pause_s = POLL_S
     while True:
         try:

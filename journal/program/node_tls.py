@@ -19,6 +19,7 @@ from journal.security.lifetime import ALARM_LEFT, Lifetime
 from journal.security.records import AUTHORITIES
 from journal.security.registrar import Registrar, hosts_in
 from journal.types import NodeId
+from journal.util.files import exists
 
 if TYPE_CHECKING:
     from journal.node import Node
@@ -33,7 +34,7 @@ def find_identity(named: Path | None, folder: Path) -> Path | None:
     """Return a process's certificate directory; None if it has none."""
     if named is not None:
         return named
-    return folder / IDENTITY if (folder / IDENTITY).exists() else None
+    return folder / IDENTITY if exists(folder / IDENTITY) else None
 
 
 def tls_mode(identity: Path | None, tls: str) -> Tls:

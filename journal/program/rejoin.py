@@ -26,7 +26,7 @@ from journal.program.rejoin_plan import Plan, RejoinRefused, begin, next_step, t
 from journal.security.access import Access, terms
 from journal.security.audit import AUDIT_LOG_PATH
 from journal.types import NodeId
-from journal.util.files import sync_path, write_synced
+from journal.util.files import exists, sync_path, write_synced
 
 NOTE = "rejoin.json"
 LOST = "lost"
@@ -66,7 +66,7 @@ class OtherNodes(NamedTuple):
 
 def is_under_way(folder: Path) -> bool:
     """Return whether this directory has an unfinished rejoin."""
-    return (folder / NOTE).exists()
+    return exists(folder / NOTE)
 
 
 async def rejoin(plan: Plan, folder: Path, others: OtherNodes, log: FilteringBoundLogger) -> Plan | None:

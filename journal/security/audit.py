@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from journal.security.policy import Caller
+from journal.util.files import exists
 
 BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of the audit log. The file is then rotated to ``NAME.1``, replacing the previous one."""
@@ -55,7 +56,7 @@ class Audit:
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
-        self._size = path.stat().st_size if path is not None and path.exists() else 0
+        self._size = path.stat().st_size if path is not None and exists(path) else 0
         self._refusals, self._logins = _Counts(REPEATS_S), _Counts(LOGIN_S)
 
     def login(self, caller: Caller) -> None:

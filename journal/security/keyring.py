@@ -17,6 +17,7 @@ from journal.errors import InvalidRequest
 from journal.security.authority import Authority, serial_of, write_atomically
 from journal.security.credentials import CredentialsUnusable
 from journal.security.records import Token, read_token
+from journal.util.files import exists
 
 AUTHORITIES = "authority"
 TOKENS = "tokens"
@@ -37,7 +38,7 @@ class Keyring:
 
     @property
     def is_there(self) -> bool:
-        return (self._folder / AUTHORITIES).exists()
+        return exists(self._folder / AUTHORITIES)
 
     def authorities(self) -> dict[str, Authority]:
         """Return the CAs by fingerprint, the newest last. There is at least one."""
@@ -58,7 +59,7 @@ class Keyring:
         for packed in authorities:
             authority = Authority.unpack(packed)
             file = folder / f"{authority.fingerprint}.pem"
-            if not file.exists():
+            if not exists(file):
                 write_atomically(file, authority.pack(), 0o600)
 
     def delete_older_than(self, oldest: bytes) -> None:

@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from journal.errors import InvalidRequest, VaultClosed
 from journal.security.authority import write_atomically
+from journal.util.files import exists
 
 SEALING = "sealing.keys"
 """The file in a node's identity directory that holds the keys that encrypt secrets."""
@@ -56,7 +57,7 @@ class Vault:
     def make(cls, folder: str | Path) -> Vault:
         """Return a directory's vault, creating its first key if it has none."""
         path = Path(folder) / SEALING
-        if not path.exists():
+        if not exists(path):
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             _change(path, lambda keys: keys or dict([new_key()]))
         return cls(folder)
@@ -193,7 +194,7 @@ def _change(path: Path, change: Callable[[Keys], Keys]) -> None:
     folder = os.open(path.parent, os.O_RDONLY)
     try:
         fcntl.flock(folder, fcntl.LOCK_EX)
-        before = _read(path.read_bytes(), str(path)) if path.exists() else {}
+        before = _read(path.read_bytes(), str(path)) if exists(path) else {}
         after = change(before)
         if list(after.items()) != list(before.items()):
             lines = (f"{key} {secret.hex()}\n" for key, secret in after.items())

@@ -23,7 +23,7 @@ from journal.snapshots.format import (
     Reader,
     pack_block,
 )
-from journal.util.files import sync_path
+from journal.util.files import exists, sync_path
 
 
 class SnapshotWriter:
@@ -36,7 +36,7 @@ class SnapshotWriter:
         """The temporary path, used until the file is complete."""
         self._is_complete = False
         self.bytes = 0
-        if path.exists():
+        if exists(path):
             raise FileExistsError(f"{path} exists already: choose another name, or remove it")
         self._file = open(self.partial, "xb", opener=partial(os.open, mode=0o600))  # noqa: SIM115
 

@@ -38,6 +38,7 @@ from journal.storage.log import LogStore
 from journal.storage.records import TRANSFER
 from journal.storage.state import read_state
 from journal.types import NodeId, Revision, Slot
+from journal.util.files import exists, is_dir, is_file
 from journal.util.lazy import dataclass
 
 _TABLES = (".ldb", ".sst")
@@ -114,14 +115,14 @@ async def save_folders(
 
 def _copy_directory(folder: Path, copy: Path) -> None:
     """Copy ``folder`` to ``copy``. Raises ``DataFolderError`` if it is not a data directory, or is in use."""
-    if not (folder / "CURRENT").exists():
-        nodes = sorted(path.parent.name for path in folder.glob("*/CURRENT")) if folder.is_dir() else []
+    if not exists(folder / "CURRENT"):
+        nodes = sorted(path.parent.name for path in folder.glob("*/CURRENT")) if is_dir(folder) else []
         inside = f"; it contains nodes' directories: {', '.join(nodes)}" if nodes else ""
         raise DataFolderError(f"{folder} is not the data directory of a node{inside}")
     copy.mkdir()
     with _locked(folder):
         for path in sorted(folder.iterdir()):
-            if not path.is_file() or path.name == "LOCK":
+            if not is_file(path) or path.name == "LOCK":
                 continue
             if path.suffix in _TABLES:
                 with contextlib.suppress(OSError):  # a different file system, or no hard links

@@ -66,7 +66,7 @@ from journal.storage.records import (
 )
 from journal.storage.state import State, read_state
 from journal.types import NodeId, Revision
-from journal.util.files import sync_path
+from journal.util.files import exists, sync_path
 
 BATCH_RECORDS = 2_000
 RESTORED_LEASE_TTL_MS = 60_000
@@ -107,7 +107,7 @@ async def restore(
     Raises ``SnapshotDamaged``, ``DataFolderError``, ``RevisionCompacted``, ``RevisionInFuture``, ``OSError``.
     """
     for path in folders.values():
-        if path.exists() and any(path.iterdir()):
+        if exists(path) and any(path.iterdir()):
             raise DataFolderError(f"{path} is not empty: restore into a new directory")
     with reading(file) as reader:
         header = reader.header
@@ -131,7 +131,7 @@ async def restore(
     for node, path in sorted(folders.items()):
         on_progress(f"node {node}: {path}")
         partial = path.with_name(f".{path.name}.partial")
-        if partial.exists():
+        if exists(partial):
             shutil.rmtree(partial)
         partial.parent.mkdir(parents=True, exist_ok=True)
         try:
@@ -155,7 +155,7 @@ async def restore(
                 storage.close()
             if not mark:
                 write_origin(partial, Origin(header.cluster, revision))
-            if path.exists():
+            if exists(path):
                 path.rmdir()
             partial.rename(path)
             sync_path(path.parent)

@@ -41,6 +41,7 @@ from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import family_end, number_key, number_of, verify_checksum
 from journal.storage.state import State, read_state
 from journal.types import Slot
+from journal.util.files import exists, is_dir
 from journal.util.lazy import dataclass
 
 FINDINGS_MAX = 100
@@ -130,9 +131,9 @@ async def verify(path: Path, on_progress: OnProgress = lambda _text: None) -> Re
 
 
 def _is_file(path: Path) -> bool:
-    if path.is_dir() and not (path / "CURRENT").exists():
+    if is_dir(path) and not exists(path / "CURRENT"):
         raise DataFolderError(f"{path} holds no data: it is neither a node's directory nor a snapshot")
-    return not path.is_dir()
+    return not is_dir(path)
 
 
 async def verify_file(path: Path, on_progress: OnProgress = lambda _text: None) -> Report:

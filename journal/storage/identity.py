@@ -29,7 +29,7 @@ from journal.storage.newer import FORMAT_NEWER
 from journal.storage.peers import INCARNATION_BYTES
 from journal.storage.records import IDENTITY, STARTS, SWEPT, verify_checksum, with_checksum
 from journal.types import NodeId
-from journal.util.files import sync_path
+from journal.util.files import exists, sync_path
 from journal.util.lazy import dataclass
 
 FORMAT = 1
@@ -82,7 +82,7 @@ async def open_folder(
     Raises ``DataFolderError``, ``RecordDamaged`` or ``StorageFailed``.
     """
     path = Path(path)
-    is_new = not (path / "CURRENT").exists()
+    is_new = not exists(path / "CURRENT")
     if is_new and not create:
         raise DataLost(
             f"{path} holds no data. If node {node} is new, create the directory; if it had data, it has lost"

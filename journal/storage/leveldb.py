@@ -49,6 +49,7 @@ from journal.storage.folder_size import TABLE_SUFFIX, FolderSize
 from journal.storage.holes import refuse_holes
 from journal.storage.mark import NAME, SyncMark
 from journal.storage.usage import split
+from journal.util.files import exists
 
 WRITE_BUFFER_BYTES_MIN, WRITE_BUFFER_BYTES_MAX = 20 * 1024 * 1024, sizing.WRITE_BUFFER_BYTES_MAX
 """Each node picks a random memtable size in this range when it opens. Nodes write the same data, so equal
@@ -118,7 +119,7 @@ class LevelDBStorage(_Reads):
         self._limiter = trio.CapacityLimiter(1)
         self._read_limiter = trio.CapacityLimiter(1)
         self._mark: SyncMark | None = None
-        is_new = not (self._path / "CURRENT").exists()
+        is_new = not exists(self._path / "CURRENT")
         try:
             refuse_holes(self._path)
             self._db = self._open(create=create)

@@ -1,9 +1,40 @@
-"""Writing files so that they survive a power loss."""
+"""Writing files so that they survive a power loss, and asking whether they exist.
+
+``Path.exists``, ``is_dir`` and ``is_file`` return False on any error. A failing disk or a missing permission
+would then pass for lost data, which a program replaces. The functions here raise ``OSError`` instead.
+"""
 
 from __future__ import annotations
 
+import errno
 import os
+import stat
 from pathlib import Path
+
+_ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+
+
+def _mode(path: Path) -> int | None:
+    try:
+        return path.stat().st_mode
+    except ValueError:  # a NUL, which no name has
+        return None
+    except OSError as error:
+        if error.errno in _ABSENT:
+            return None
+        raise
+
+
+def exists(path: Path) -> bool:
+    return _mode(path) is not None
+
+
+def is_dir(path: Path) -> bool:
+    return stat.S_ISDIR(_mode(path) or 0)
+
+
+def is_file(path: Path) -> bool:
+    return stat.S_ISREG(_mode(path) or 0)
 
 
 def sync_path(path: Path) -> None:

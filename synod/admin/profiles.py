@@ -13,6 +13,7 @@ from api.auth.policy.principals import KEY_PREFIX
 from journal.security.authority import write_atomically
 from journal.security.credentials import TRUSTED, Credentials
 from journal.security.keyring import Keyring
+from journal.util.files import exists, is_file
 
 _NAME = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
 
@@ -60,7 +61,7 @@ def bundle_of(credentials: Credentials) -> Path:
 def update_bundle(credentials: Credentials, *, create: bool = False) -> None:
     """Bring the copy of ``bundle_of`` up to date, if there is one. Raises ``OSError``."""
     bundle, own = bundle_of(credentials), credentials.folder.absolute() / TRUSTED
-    if bundle != own and (create or bundle.exists()):
+    if bundle != own and (create or exists(bundle)):
         bundle.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         write_atomically(bundle, own.read_bytes(), 0o644)
 
@@ -83,9 +84,9 @@ def _path(variable: str, name: str) -> Path:
 
 
 def _text(path: Path) -> str:
-    if path.exists() and not path.is_file():  # /dev/null is a common way to say "none"
+    if exists(path) and not is_file(path):  # /dev/null is a common way to say "none"
         raise ProfileRefused(f"{path} is not a regular file")
-    return path.read_text("utf-8", "surrogateescape") if path.exists() else ""
+    return path.read_text("utf-8", "surrogateescape") if exists(path) else ""
 
 
 def _read(path: Path, section: str) -> dict[str, str]:

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 from journal.errors import InvalidRequest
 from journal.util.endpoints import endpoint_of, parse_endpoints
+from journal.util.files import exists, is_dir
 from synod.cli.common import (
     LOCAL_FOLDER,
     Target,
@@ -56,7 +57,7 @@ def target_or_key_options(command: Callable[..., Any]) -> Callable[..., Any]:
     @option("--endpoint-url", "url", metavar="URL", help="Use the API at this URL.  [default: the profile's]")
     @functools.wraps(direct)
     def with_either(profile: str | None, url: str | None, **options: Any) -> Any:
-        if not (profile or url) and (options["endpoints"] or options["folder"].exists()):
+        if not (profile or url) and (options["endpoints"] or exists(options["folder"])):
             return direct(**options)
         settings = settings_of(profile)
         url = url or settings.get("endpoint_url") or os.environ.get("AWS_ENDPOINT_URL")
@@ -173,11 +174,7 @@ def api_target(
     if not url:
         hint = "Start one with `synod up --api-port 8400`, or name another with --endpoint-url."
         raise unavailable(f"the cluster in {folder} has no ECS API", hint)
-    if (
-        urlsplit(check_url(url)).hostname in LOOPBACK
-        and identity is None
-        and identity_folder(folder).is_dir()
-    ):
+    if urlsplit(check_url(url)).hostname in LOOPBACK and identity is None and is_dir(identity_folder(folder)):
         identity = identity_folder(folder)
     if identity is None or "endpoint_url" in settings:
         return KeyTarget(url.rstrip("/"), settings, timeout_s)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from journal.util.files import is_dir
 from synod import __version__
 from synod.cli import failures
 
@@ -134,7 +135,7 @@ class Sections(click.Group):
 
         super().format_epilog(ctx, formatter)
         package = Path(__file__).parents[1]
-        manual = package / "docs" if (package / "docs").is_dir() else package.parent / "docs"  # a checkout's
+        manual = package / "docs" if is_dir(package / "docs") else package.parent / "docs"  # a checkout's
         formatter.write_paragraph()
         formatter.write_text("The manual, which messages refer to as docs/, is in:")
         formatter.write(f"  {manual}\n")  # not wrapped, so that it can be copied

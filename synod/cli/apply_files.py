@@ -19,6 +19,7 @@ from cluster.records import TaskDefinition
 from cluster.records.bundles import Ownership, ProjectFiles
 from cluster.records.pins import holds_data
 from cluster.storage.handover import Overlapping, uses_of
+from journal.util.files import is_dir, is_file
 from journal.util.text import printable
 from synod.cli.api_client import KeyTarget
 from synod.cli.failures import UNAVAILABLE, CommandFailed
@@ -80,7 +81,7 @@ def _not_sent(expected: set[str], others: set[str]) -> Iterator[str]:
 def _has_content(path: str) -> bool:
     """A directory that only a container may list is its data."""
     with suppress(PermissionError):
-        return Path(path).is_file() or (Path(path).is_dir() and any(Path(path).iterdir()))
+        return is_file(Path(path)) or (is_dir(Path(path)) and any(Path(path).iterdir()))
     return True
 
 

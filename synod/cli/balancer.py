@@ -12,6 +12,7 @@ from balancer.haproxy import HaproxyError
 from balancer.main import NAME, BalancerOptions, release, retire, run
 from journal.program.skeleton import Refused
 from journal.security.credentials import Credentials
+from journal.util.files import exists
 from synod.cli.common import DEFAULT_TIMEOUT_S, Target, with_journal
 from synod.cli.failures import misuse, rejected
 from synod.cli.joining import join, join_token_option, own_identity
@@ -77,7 +78,7 @@ def balancer(
     and the next balancer with the same directory takes it over.
     """
     identity = own_identity(identity, "balancer", folder, join_token)
-    if identity is None and (join_token or (folder / "identity").exists()):
+    if identity is None and (join_token or exists(folder / "identity")):
         identity = folder / "identity"
     if stop:
         _retire(folder, Target(endpoints or (), cluster, DEFAULT_TIMEOUT_S, False, None, identity, tls))
@@ -96,7 +97,7 @@ def balancer(
 
 def _join(token: str, folder: Path, identity: Path | None, endpoints: tuple[str, ...]) -> None:
     """Join under the name that this folder's holds are under, unless the token gives another."""
-    before = (folder / NAME).read_text() if (folder / NAME).exists() else ""
+    before = (folder / NAME).read_text() if exists(folder / NAME) else ""
     if join(token, "balancer", identity, endpoints, before) and identity is not None:
         now = Credentials(identity).identity.name
         if before not in ("", now):

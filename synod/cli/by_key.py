@@ -24,6 +24,7 @@ from botocore.credentials import Credentials
 from api.aws.errors import UNKNOWN
 from api.commands import PATH, QUERY_CHARACTERS_MAX, READS
 from api.core.settings import EXEC_PATH, FILES_PATH, IMAGE_PATH, LOGS_PATH, REGION_DEFAULT
+from journal.util.trust import outside_context
 from synod.cli.api_client import KeyTarget
 from synod.cli.common import GRACE_S
 from synod.cli.failures import (
@@ -242,7 +243,7 @@ def _trust(api: KeyTarget) -> ssl.SSLContext:
     if not api.certificate and api.url.startswith("http://"):
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # unused; loading the system's authorities takes 0.1 s
     try:
-        context = ssl.create_default_context(cafile=bundle)
+        context = outside_context(bundle)
     except OSError as error:
         raise CommandFailed(f"the CA bundle {bundle} cannot be read: {error.strerror}") from None
     try:

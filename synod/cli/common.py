@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from journal.security.access import Access, find_access
+from journal.util.files import exists
 from journal.util.text import printable
 from synod.cli.failures import CommandFailed, misuse, unavailable, unwrap
 from synod.cli.options import (
@@ -69,12 +70,12 @@ class Target(NamedTuple):
 
 def machine_here(folder: Path) -> MachineFolder | None:
     """Return this machine, if it is part of a cluster and ``folder`` neither is nor names a local one."""
-    if folder != LOCAL_FOLDER or os.path.exists(folder):  # noqa: PTH110  (that raises without permission)
+    if folder != LOCAL_FOLDER or os.path.exists(folder):  # noqa: PTH110  (never raises)
         return None
     from synod.machine.folder import MachineFolder
 
     here = MachineFolder()
-    return here if here.file.exists() and here.read().roles else None
+    return here if exists(here.file) and here.read().roles else None
 
 
 def machine_identity(here: MachineFolder) -> Path:
@@ -175,7 +176,7 @@ def _keep_identity(target: Target) -> None:
         own = Credentials(target.identity)
     except CredentialsUnusable:  # the command says so, or is about to join
         return
-    if (own.folder / UNLISTED).exists():
+    if exists(own.folder / UNLISTED):
         from journal.rpc.client.identity import introduce
 
         with contextlib.suppress(JournalError, OSError):  # the next command tries again

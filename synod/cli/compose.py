@@ -19,6 +19,7 @@ from api.compose.project import FEATURES, ProjectSpec
 from api.compose.translate.volumes import NOT_COPIED
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
+from journal.util.files import exists, is_dir
 from journal.util.lazy import dataclass
 from journal.util.text import printable
 from synod.apply.projects import ComposeFile, by_project
@@ -162,7 +163,7 @@ def apply_project(
 def _read(path: str) -> bytes | None:
     """A folder is no file: ``.env`` is often a Python environment."""
     try:
-        is_there = Path(path).exists() and not Path(path).is_dir()
+        is_there = exists(Path(path)) and not is_dir(Path(path))
     except OSError as error:
         raise misuse(f"cannot read {printable(path)}: {error.strerror}") from None
     return read_input(path, FILE_BYTES_MAX + 1)[0] if is_there else None

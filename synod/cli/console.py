@@ -11,6 +11,7 @@ from urllib.parse import urlencode, urlsplit
 
 import click
 
+from journal.util.files import exists
 from synod.cli.api_client import CONNECT_S, NO_SERVER, check_url, default_url
 from synod.cli.common import DEFAULT_TIMEOUT_S, load_local, machine_here
 from synod.cli.failures import unavailable
@@ -77,7 +78,7 @@ def _local(folder: Path) -> str:
         if url := default_url(folder, None, DEFAULT_TIMEOUT_S):
             return url
         raise unavailable(*NO_SERVER)
-    if (url := default_url(folder, None, DEFAULT_TIMEOUT_S)) and not folder.exists():
+    if (url := default_url(folder, None, DEFAULT_TIMEOUT_S)) and not exists(folder):
         return url
     local = load_local(folder)
     if "api" not in local.running():

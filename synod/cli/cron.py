@@ -122,7 +122,7 @@ def _put(target: AnyTarget, operation: str, params: Json, defaulted: Sequence[st
 def _relative_script(command: Sequence[str]) -> str | None:
     """Return a command's program or first argument if that is a relative path, as in `bin/x` or `sh x.sh`."""
     for position, word in enumerate([word for word in command if not word.startswith("-")][:2]):
-        is_here = os.path.isfile(word)  # noqa: PTH113  # Path's raises if a word is too long for a name
+        is_here = os.path.isfile(word)  # noqa: PTH113  (never raises)
         is_path = (is_here or word.startswith("./")) if position else "/" in word
         if is_path and not word.startswith("/"):
             return word

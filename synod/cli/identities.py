@@ -26,6 +26,7 @@ from journal.security.credentials import Credentials
 from journal.security.grants import Grant, grant_of
 from journal.security.tokens import LIFE_S
 from journal.util.endpoints import endpoint_of, host_port
+from journal.util.files import exists
 from journal.util.transports import GRPCIO
 from synod.admin import enrolment
 from synod.admin.enrolment import IDENTITY, OPERATOR, found, keys_of
@@ -153,13 +154,13 @@ def init(
         raise misuse(f"--members does not include this machine's node {first}")
     folder = folder.absolute()
     home = folder / IDENTITY
-    if home.exists():
+    if exists(home):
         raise CommandFailed(
             f"{home} already exists: a second CA would lock out all current identities",
             hint="`synod token create ROLE` admits more processes; `synod ca issue` restores lost access.",
         )
     count = len(members) if agents is None else agents
-    is_upgrade = (folder / "CURRENT").exists()  # LevelDB's
+    is_upgrade = exists(folder / "CURRENT")  # LevelDB's
     direct = {
         number: _direct_port_of(endpoint) for number, endpoint in members.items() if transport == GRPCIO
     }

@@ -20,6 +20,7 @@ from tempfile import TemporaryDirectory
 from agent.directories.archives import Invalid, Use, as_array, unpack
 from cluster.kinds import NAME, digest
 from cluster.syntax import index_sets
+from journal.util.files import exists
 from journal.util.text import printable
 from synod.cli.client import Json
 from synod.cli.failures import CommandFailed, misuse
@@ -62,7 +63,7 @@ class Download:
             for staging in self.directory.glob(f"{_STAGING}*"):
                 with suppress(OSError), _locked(staging):
                     shutil.rmtree(staging)
-            lines = self._record.read_text(errors="replace") if self._record.exists() else ""
+            lines = self._record.read_text(errors="replace") if exists(self._record) else ""
             self._earlier = {found["place"]: int(found["attempt"]) for found in _ENTRY.finditer(lines)}
             begun = {_task_of(place)[0] for place in self._earlier}
             for place in map(checked, outputs):

@@ -12,6 +12,7 @@ import click
 from journal.errors import JournalError, Unavailable
 from journal.security.access import IDENTITY_VARIABLE
 from journal.security.credentials import Credentials, CredentialsUnusable
+from journal.util.files import exists
 from synod.cli.failures import misuse, validating
 from synod.cli.options import InSeconds, connection_options, identity_option, option, options, parse_endpoints
 
@@ -63,7 +64,7 @@ def own_identity(identity: Path | None, role: str, folder: Path, token: str | No
     source = click.get_current_context().get_parameter_source("identity")
     is_inherited = source is click.core.ParameterSource.ENVIRONMENT
     own = folder / "identity"
-    if identity and is_inherited and (token or own.exists()) and _role_in(identity) not in (None, role):
+    if identity and is_inherited and (token or exists(own)) and _role_in(identity) not in (None, role):
         return own
     return identity
 
@@ -143,4 +144,4 @@ def _is_signed_on_disk(folder: Path, cluster: str) -> bool:
         is_ours = Credentials(folder).identity.cluster == cluster
     except CredentialsUnusable:
         return False
-    return is_ours and Keyring(folder).is_there and not (folder / JOINED).exists()
+    return is_ours and Keyring(folder).is_there and not exists(folder / JOINED)

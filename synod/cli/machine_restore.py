@@ -13,6 +13,7 @@ from journal.model.witness import describe_mark, mark_of
 from journal.security.keyring import Keyring
 from journal.status import NodeStatus
 from journal.util.endpoints import endpoint_of, is_endpoint
+from journal.util.files import exists
 from synod.cli.failures import misuse
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
 from synod.cli.options import DIRECTORY, FILE, examples, machine_options, option, unknown_tasks_option
@@ -64,7 +65,7 @@ def restore(
             _go_over(folder, manager, more, force)
             _finish(folder, manager)
         return
-    if not file.exists():
+    if not exists(file):
         beside = sorted(file.parent.glob("*.synod"), key=lambda each: each.stat().st_mtime)
         raise MachineError(
             f"there is no file {file}", "".join(f"The newest beside it is {it}" for it in beside[-1:])
@@ -101,7 +102,7 @@ def _plan(
     foreground: bool,
 ) -> Machine:
     """Return the machine on which to restore: a server of the backup's cluster, or a new one."""
-    cluster, it = backup.header.cluster, folder.read() if folder.file.exists() else None
+    cluster, it = backup.header.cluster, folder.read() if exists(folder.file) else None
     if keys_dir is not None and not Keyring(keys_dir).is_there:
         hint = "Expected the directory of `synod machine backup --keys`, or a server's identity/node."
         raise MachineError(f"{keys_dir} holds no keys of a cluster", hint)

@@ -16,6 +16,7 @@ from journal.rpc.client.identity import JOINED
 from journal.security.credentials import Credentials
 from journal.security.identity import Role
 from journal.security.tokens import TokenInvalid
+from journal.util.files import exists
 from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE
 from synod.cli.failures import misuse, validating
 from synod.cli.joining import check_token, join
@@ -63,7 +64,7 @@ def planned(
     folder: MachineFolder, cluster: str, address: str, find_address: Callable[[], str], foreground: bool
 ) -> Machine:
     """Return this machine as it is written down, or a new one. One that has no role yet may still change."""
-    before = folder.read() if folder.file.exists() else None
+    before = folder.read() if exists(folder.file) else None
     if before is None:  # setting up replaces these, and leaving deletes them
         for name in ("node", "identity"):
             if disk.entries(folder.path / name):
@@ -178,7 +179,7 @@ def join_worker(
     own, staged = folder.identity("agent"), folder.path / "joining"
 
     def plan() -> Machine:
-        if folder.file.exists() and (machine := folder.read()).roles:
+        if exists(folder.file) and (machine := folder.read()).roles:
             if (instance := _joined_by(token, own)) is None or instance != machine.instance:
                 hint = "Run `synod machine leave` first."
                 raise MachineError(f"this machine is part of cluster {machine.cluster} already", hint)

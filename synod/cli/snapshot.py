@@ -24,6 +24,7 @@ from journal.snapshots.verify import Report
 from journal.snapshots.verify import verify as verify_path
 from journal.space import Space
 from journal.types import Revision
+from journal.util.files import is_dir
 from synod.admin import snapshots
 from synod.admin.enrolment import IDENTITY, carry_over, keys_of
 from synod.admin.restored_keys import mismatch
@@ -245,7 +246,7 @@ def restore(
 
 def _keys(keys: Path | None, from_folders: tuple[Path, ...], cluster: str) -> Path | None:
     """Return the folder with the old cluster's keys, if there is one. It fails before any folder is made."""
-    own = (each / IDENTITY for each in from_folders if (each / IDENTITY).is_dir())
+    own = (each / IDENTITY for each in from_folders if is_dir(each / IDENTITY))
     folder = (keys_of(keys) or keys) if keys else next(own, None)
     if folder is None:
         return None

@@ -14,6 +14,7 @@ import trio
 from cluster.syntax.sizes import size
 from journal.snapshots.format import Header
 from journal.snapshots.offline import Salvage, save_folders
+from journal.util.files import exists, is_dir
 from synod.admin.words import named_nodes
 from synod.cli.common import shown_path
 from synod.cli.failures import CommandFailed, misuse
@@ -36,7 +37,7 @@ def offline_or(command: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(command)
     def save(*args: Any, from_folders: tuple[Path, ...], **options: Any) -> Any:
         folder, file, as_json = options["folder"], options["file"], options["as_json"]
-        if not from_folders and options["endpoints"] is None and (folder / "CURRENT").exists():
+        if not from_folders and options["endpoints"] is None and exists(folder / "CURRENT"):
             from_folders = (folder,)  # it is a node's, not a local cluster's
         if not from_folders:
             try:
@@ -58,9 +59,9 @@ def offline_or(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def require_new(file: Path) -> None:
     """Raise where ``file`` cannot be a new file."""
-    if file.exists():
+    if exists(file):
         raise misuse(f"{file} already exists", "Choose another name, or remove it.")
-    if not file.parent.is_dir():
+    if not is_dir(file.parent):
         raise misuse(f"there is no directory {file.parent}")
 
 
@@ -73,7 +74,7 @@ def salvage_to(file: Path, folders: Sequence[Path], quiet: bool) -> Salvage:
 def node_folders(paths: Iterable[Path]) -> Iterator[Path]:
     """Yield the paths; in place of a local cluster's directory, the data directories of its nodes."""
     for path in paths:
-        inside = [] if (path / "CURRENT").exists() else sorted(path.glob("node-*/CURRENT"))
+        inside = [] if exists(path / "CURRENT") else sorted(path.glob("node-*/CURRENT"))
         yield from [each.parent for each in inside] or [path]
 
 
@@ -93,7 +94,7 @@ def gathered(folders: Sequence[Path], beside: Path, quiet: bool) -> Iterator[tup
 @contextlib.contextmanager
 def no_empty(folder: Path) -> Iterator[None]:
     """Remove a folder, and its parents, if the block made them and left them empty."""
-    new = [each for each in (folder, *folder.parents) if not each.exists()]
+    new = [each for each in (folder, *folder.parents) if not exists(each)]
     try:
         yield
     finally:

@@ -12,6 +12,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from journal.util.files import exists
 from journal.util.transports import chosen_transport
 from synod.cli.failures import MISUSE, misuse
 from synod.cli.joining import NEEDS_IDENTITY, check_token
@@ -241,7 +242,7 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
 def _program() -> list[str]:
     """Return how ``synod`` is run where this process runs."""
     script = Path(sys.executable).with_name("synod")
-    return [str(script)] if script.exists() else [sys.executable, "-m", "synod"]
+    return [str(script)] if exists(script) else [sys.executable, "-m", "synod"]
 
 
 def _words(given: Mapping[str, Any]) -> Iterator[str]:

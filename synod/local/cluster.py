@@ -25,6 +25,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from journal.util.files import exists
 from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE
 from synod.local.kinds import KINDS, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
@@ -76,7 +77,7 @@ class LocalCluster(ClusterPlan):
     def unused(self) -> bool:
         """Whether none of its nodes ever made a folder, and nothing of it runs."""
         folders = (self.node_folder(node) for node in self.nodes)
-        return not self.running() and not any(folder.exists() for folder in folders)
+        return not self.running() and not any(exists(folder) for folder in folders)
 
     def discard(self) -> None:
         """Forget a plan that was never used."""

@@ -17,6 +17,7 @@ from journal.security.keyring import Keyring
 from journal.security.lifetime import ALARM_LEFT
 from journal.security.registrar import Registrar
 from journal.security.vault import Vault
+from journal.util.files import exists
 
 
 def provide(folder: Path, who: Identity, hosts: Iterable[str] = ()) -> None:
@@ -42,7 +43,7 @@ def _signer(home: Path) -> Registrar | None:
 
 
 def _is_good(folder: Path, who: Identity, signer: Registrar) -> bool:
-    if not (folder / OWN).exists() or signer.trusted(None)[-1] not in (folder / TRUSTED).read_bytes():
+    if not exists(folder / OWN) or signer.trusted(None)[-1] not in (folder / TRUSTED).read_bytes():
         return False
     present = Credentials(folder)
     is_same = present.identity == who or who.role is Role.NODE  # one that rejoined has another number

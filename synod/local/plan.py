@@ -17,6 +17,7 @@ from journal.security.access import (
     terms,
 )
 from journal.util.endpoints import host_of
+from journal.util.files import exists
 from journal.util.transports import BUILTIN, TRANSPORT_VARIABLE
 from synod.local.kinds import KINDS
 from synod.local.running import identity_folder
@@ -112,7 +113,7 @@ class ClusterPlan:
                 f"cannot create the directory {cluster.folder}: {error.strerror}"
             ) from error
         with cluster._file.locked():
-            if cluster._file.path.exists():
+            if exists(cluster._file.path):
                 raise LocalClusterError(
                     f"{cluster.folder} holds a cluster already; `synod up` starts it again"
                 )

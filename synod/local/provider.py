@@ -15,6 +15,7 @@ from itertools import count
 from pathlib import Path
 
 from journal.errors import JournalError
+from journal.util.files import exists
 from synod.local.cluster import LocalCluster
 from synod.local.kinds import kind_of
 from synod.local.plan import SCHEDULER
@@ -80,7 +81,7 @@ class LocalProvider(LocalCluster):
         if plan.docker_socket and (instance := self.instance_of(plan.agent)):
             _remove_containers(Path(plan.docker_socket), instance)
         for folder in (self.agent_folder(plan.agent), self.identity(plan.name)):
-            if folder.exists():
+            if exists(folder):
                 remove(folder)
         with self._file.changing() as state:
             state.pool_agents.remove(plan)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from journal.util.files import exists
+
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -14,7 +16,7 @@ def started(pid: int) -> str | None:
     collect it yet.
     """
     stat = Path(f"/proc/{pid}/stat")
-    if _BOOT_ID.exists():
+    if exists(_BOOT_ID):
         try:
             # The command's name stands in parentheses and may hold anything; fields count after it.
             fields = stat.read_text(errors="replace").rpartition(")")[2].split()

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from dataclasses import asdict, field
 from pathlib import Path
 
+from journal.util.files import is_dir
 from journal.util.lazy import dataclass
 from synod.local.kinds import KINDS
 from synod.local.processes import ProcessRef
@@ -219,7 +220,7 @@ class StateFile:
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
         """Hold the folder's lock: one at a time changes what runs. Raises ``NoCluster``."""
-        if not self.folder.is_dir():
+        if not is_dir(self.folder):
             raise NoCluster(f"there is no cluster in {self.folder}")
         with (self.folder / "cluster.lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from journal.model.witness import is_same_history
+from journal.util.files import exists
 from synod.local.processes import Children, ProcessRef, wait_ended
 
 TERM_PATIENCE_S = 5.0
@@ -87,14 +88,14 @@ def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
         with contextlib.suppress(OSError):  # it exits by itself once the directory is gone
             handover.dismiss(folder)
         instance = instance_of(folder)
-        if instance and (folder / "network.json").exists():
+        if instance and exists(folder / "network.json"):
             from agent.net import tunnel
             from agent.net.network import ENDED_S_MAX, clear
 
             with contextlib.suppress(OSError):  # it is not root's, so nothing was made
                 tunnel.remove(instance, folder)
                 clear(instance, ENDED_S_MAX)
-        if instance and (folder / "docker-rules.json").exists():
+        if instance and exists(folder / "docker-rules.json"):
             from agent.net import engine
 
             with contextlib.suppress(OSError):

@@ -12,6 +12,7 @@ from journal.security.credentials import TRUSTED
 from journal.security.keyring import Keyring
 from journal.security.registrar import Registrar
 from journal.security.vault import Vault
+from journal.util.files import exists
 from synod.admin.snapshots import save
 from synod.machine import disk, roster
 from synod.machine.folder import MachineError, MachineFolder
@@ -39,7 +40,7 @@ def back_up(folder: MachineFolder) -> Path:
 
 def new_file(place: Path, machine: Machine, now: float) -> Path:
     """Return the name for a backup: that of this second, or of the next one that has none."""
-    while (file := place / time.strftime(f"{machine.name}-%Y%m%dT%H%M%SZ.synod", time.gmtime(now))).exists():
+    while exists(file := place / time.strftime(f"{machine.name}-%Y%m%dT%H%M%SZ.synod", time.gmtime(now))):
         now += 1
     return file
 
@@ -65,7 +66,7 @@ def _back_up(folder: MachineFolder) -> Path:
     try:
         roster.on_journal(folder, run)
     finally:  # also if the keys could not be copied: that may go on for long
-        others = [each for each in saved(folder, machine) if each != file] if file.exists() else []
+        others = [each for each in saved(folder, machine) if each != file] if exists(file) else []
         for old in others[: max(len(others) + 1 - machine.backups_kept, 0)]:
             old.unlink()
     return file

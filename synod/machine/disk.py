@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from journal.util.files import sync_path
+from journal.util.files import exists, is_dir, sync_path
 from synod.machine.folder import MachineError
 
 RESTORED, LOST, CURRENT = "restored", "lost-", "CURRENT"
@@ -21,7 +21,7 @@ RESTORED, LOST, CURRENT = "restored", "lost-", "CURRENT"
 
 def entries(folder: Path) -> list[Path]:
     """Return what a directory holds, without what belongs to its file system."""
-    found = [each for each in folder.iterdir() if each.name != "lost+found"] if folder.exists() else []
+    found = [each for each in folder.iterdir() if each.name != "lost+found"] if exists(folder) else []
     return sorted(found, key=lambda each: (each.name != CURRENT, each.name))
 
 
@@ -30,13 +30,13 @@ def journal_files(node: Path) -> list[Path]:
 
 
 def require_there(node: Path) -> None:
-    if node.is_symlink() and not node.is_dir():
+    if node.is_symlink() and not is_dir(node):
         raise MachineError(f"{node} links to {node.readlink()}, which is no directory", "Mount or create it.")
 
 
 def delete(paths: Iterable[Path]) -> None:
     for path in paths:
-        if path.is_dir() and not path.is_symlink():
+        if is_dir(path) and not path.is_symlink():
             shutil.rmtree(path)
         else:
             path.unlink()
@@ -57,7 +57,7 @@ def set_aside(node: Path) -> None:
         file.rename(partial / file.name)
         if file.name == CURRENT:
             sync_path(node)
-    if partial.exists():
+    if exists(partial):
         partial.rename(node / time.strftime(f"{LOST}%Y%m%d-%H%M%S-{uuid.uuid4().hex[:4]}"))
         sync_path(node)
 

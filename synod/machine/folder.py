@@ -23,6 +23,7 @@ from pathlib import Path
 
 from journal.model.witness import is_mark
 from journal.util.endpoints import is_endpoint
+from journal.util.files import exists
 from synod.machine.plan import SERVER, WORKER, Machine
 
 FOLDER_VARIABLE = "SYNOD_MACHINE_DIR"
@@ -88,7 +89,7 @@ class MachineFolder:
         return self.path / "identity" / program
 
     def has_identity(self, program: str) -> bool:
-        return all((self.identity(program) / name).exists() for name in ("identity.pem", "trusted.pem"))
+        return all(exists(self.identity(program) / name) for name in ("identity.pem", "trusted.pem"))
 
     def speaker(self, machine: Machine) -> Path:
         """Return the identity that commands use here. Only a server has an operator's."""
@@ -114,6 +115,6 @@ def replace_file(path: Path, text: str) -> None:
     """Write a file that all may read, whole or not at all, unless it has that text."""
     from journal.security.authority import write_atomically
 
-    if not path.exists() or path.read_bytes() != text.encode():
+    if not exists(path) or path.read_bytes() != text.encode():
         write_atomically(path, text.encode(), 0o644)
         path.chmod(0o644)

@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
 
+from journal.util.files import exists
 from synod.local.processes import Children, ProcessRef, interrupts_deferred, last_lines, stop_all
 from synod.local.state import inherited_environment
 from synod.machine.folder import MachineFolder, replace_file
@@ -92,7 +93,7 @@ class Foreground:
             with suppress(OSError):  # its output may go to the full disk
                 say(text)
 
-        while self._folder.file.exists():
+        while exists(self._folder.file):
             self._record()
             for program in sorted(file.stem for file in self._run.glob("*.command")):
                 self._shorten_log(program)

@@ -16,6 +16,7 @@ from pathlib import Path
 import psutil
 
 from journal.util.endpoints import address_of
+from journal.util.files import is_dir
 from synod.machine.folder import MachineError
 from synod.machine.plan import Machine, ports_of
 
@@ -89,7 +90,7 @@ def require_network_tools() -> None:
 
 
 def has_systemd() -> bool:
-    return Path("/run/systemd/system").is_dir()  # as sd_booted(3) does
+    return is_dir(Path("/run/systemd/system"))  # as sd_booted(3) does
 
 
 def runtime() -> str:

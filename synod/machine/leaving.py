@@ -20,6 +20,7 @@ from journal.paxos.changes import Remove
 from journal.paxos.quorum import is_quorum
 from journal.security.access import find_access
 from journal.status import NodeMember, NodeStatus
+from journal.util.files import exists
 from journal.util.lazy import dataclass
 from synod.admin.identities import identities, revoke
 from synod.admin.members import ensure, settled, statuses_of
@@ -206,7 +207,7 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
     machine = folder.read()
     for program in (TEND, *reversed(machine.programs)):
         manager.remove(program)
-    if (folder.path / "balancer").exists():
+    if exists(folder.path / "balancer"):
         Haproxy(folder.path / "balancer").stop()
     engine = str(DOCKER_SOCKET) if "docker" in machine.runtime else ""
     stop_tasks([(folder.path / "agent", engine)], Children())

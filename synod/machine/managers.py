@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Protocol
 
 from balancer.haproxy import Haproxy
+from journal.util.files import exists, is_file
 from synod.machine.folder import MachineError, MachineFolder, replace_file
 from synod.machine.shutdown import AGENT_STOP_S, UNIT_STOP_S
 
@@ -80,7 +81,7 @@ class Systemd:
 
     def remove_users(self) -> list[str]:
         """Delete the users that ``start`` has added, once their programs are removed; return what failed."""
-        units = "".join(file.read_text("utf-8", "replace") for file in UNITS.glob("synod*") if file.is_file())
+        units = "".join(file.read_text("utf-8", "replace") for file in UNITS.glob("synod*") if is_file(file))
         failures = []
         for user in sorted({USER, *USERS.values()} - {"root"}):
             try:
@@ -97,7 +98,7 @@ class Systemd:
     def _disown(self, uid: int) -> None:
         """A mount point stays, and must not belong to whoever gets this number next."""
         for directory in (self._folder.path / name for name in ("node", "balancer", "identity")):
-            for path in (directory.resolve(), *directory.rglob("*")) if directory.exists() else ():
+            for path in (directory.resolve(), *directory.rglob("*")) if exists(directory) else ():
                 if path.lstat().st_uid == uid:
                     os.lchown(path, 0, 0)
 
@@ -119,12 +120,12 @@ class Systemd:
             pwd.getpwnam(user)
         except KeyError:
             self._run(*_USERADD, user)
-        if program == "balancer" and own.exists() and own.stat().st_uid != pwd.getpwnam(user).pw_uid:
+        if program == "balancer" and exists(own) and own.stat().st_uid != pwd.getpwnam(user).pw_uid:
             self.remove(program)
             Haproxy(own).stop()  # it would go on as the former user, and could not reload
         units = self._units_of(program, options, self._folder)
         for name, text in units.items():
-            if (UNITS / name).exists() and not self._is_ours(UNITS / name):
+            if exists(UNITS / name) and not self._is_ours(UNITS / name):
                 hint = "Disable and remove that unit, or go on by hand: docs/guides/deploy-by-hand.md."
                 raise MachineError(f"{UNITS / name} exists, and was not written by this command", hint)
             replace_file(UNITS / name, f"{_MARK}\n{text}\n")
@@ -134,7 +135,7 @@ class Systemd:
         return unit
 
     def _is_ours(self, file: Path) -> bool:
-        return file.is_file() and file.read_bytes().startswith(_MARK.encode())
+        return is_file(file) and file.read_bytes().startswith(_MARK.encode())
 
     def _run(self, *command: str) -> str:
         """Return a command's output. ``systemctl`` waits for its job, and prints nothing meanwhile."""

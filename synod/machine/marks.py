@@ -8,6 +8,7 @@ so. The machine therefore lists the marks that it has seen with *short* revision
 from __future__ import annotations
 
 from journal.snapshots.restore import counts_from_epoch
+from journal.util.files import exists
 from synod.machine.folder import MachineFolder, replace_file
 from synod.machine.plan import Machine
 
@@ -26,4 +27,4 @@ def with_mark(folder: MachineFolder, machine: Machine, mark: str, revision: int)
 
 def _listed(folder: MachineFolder) -> list[str]:
     file = folder.short_marks
-    return file.read_text(errors="replace").split() if file.exists() else []
+    return file.read_text(errors="replace").split() if exists(file) else []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from journal.security.credentials import TRUSTED
+from journal.util.files import exists
 from synod.local.api import health
 from synod.local.programs import ProgramView, view_each
 from synod.machine.folder import MachineFolder
@@ -18,7 +19,7 @@ def view_machine(folder: MachineFolder, timeout_s: float, *, with_node: bool = F
     def view(program: str) -> ProgramView:
         endpoint = machine.at(PROBE_PORTS[program])
         trusted = folder.identity(program) / TRUSTED
-        said = health(endpoint, timeout_s, trusted) if trusted.exists() else NO_IDENTITY
+        said = health(endpoint, timeout_s, trusted) if exists(trusted) else NO_IDENTITY
         return ProgramView(program, None, endpoint, said, "https")
 
     return view_each([program for program in machine.programs if with_node or program != "node"], view)

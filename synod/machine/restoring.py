@@ -33,6 +33,7 @@ from journal.snapshots.format import Header, read_end
 from journal.snapshots.restore import next_mark, restore
 from journal.space import Space
 from journal.status import NodeStatus
+from journal.util.files import exists
 from synod.admin.members import ensure, settled, statuses_of
 from synod.admin.restored_keys import mismatch
 from synod.admin.snapshots import is_agent_alive
@@ -158,7 +159,7 @@ def _make_operator(machine: Machine, keys_dir: Path, place: Path) -> bytes:
 
 def is_half_done(folder: MachineFolder, backup: Backup) -> bool:
     """Whether an interrupted restore has put the backup in place. It may have served since, so it stays."""
-    return folder.read().restoring == backup.id and (folder.path / "node" / disk.CURRENT).exists()
+    return folder.read().restoring == backup.id and exists(folder.path / "node" / disk.CURRENT)
 
 
 def restore_node(

@@ -9,6 +9,7 @@ from api.elbv2.acme_keys import OrderFailed, certificate_id, new_key, validity_o
 from cluster.network.https import DAY_S
 from cluster.records.certificates import AcmeSettings
 from tests.balancer.boulder import FIRST_ID, Boulder
+from tests.support.private_ca import private_server
 
 
 @pytest.fixture
@@ -73,3 +74,13 @@ def test_a_pending_order_is_asked_no_sooner_than_the_ca_wants(ca):
     ca.retry_after_by_path["/order"] = "7"
     order = attempt(ca)
     assert order.advance(order.place()) is None and order.retry_after_s == 7
+
+
+def test_a_private_root_is_trusted_only_where_it_is_named(tmp_path):
+    tls, root = private_server(tmp_path)
+    with ExitStack() as stack:
+        directory = Boulder(stack, tls).directory
+        named = AcmeSettings(directory=directory, root=root.read_text())
+        assert RenewalInfo(named, "shop.example").renewal_in_s(FIRST_ID, now=0) > 0
+        with pytest.raises(OrderFailed, match="CERTIFICATE_VERIFY_FAILED"):
+            RenewalInfo(AcmeSettings(directory=directory), "shop.example").renewal_in_s(FIRST_ID, now=0)

@@ -197,3 +197,12 @@ def test_the_source_uses_nothing_that_a_python_built_for_old_systems_lacks():
     )
     files = (file for package in EVERYTHING for file in (ROOT / package).rglob("*.py"))
     assert [file for file in files if absent.search(file.read_text())] == [ROOT / "journal/program/pidfd.py"]
+
+
+def test_the_source_does_not_take_a_failed_stat_for_a_missing_file():
+    """``journal.util.files`` has what replaces these methods of ``Path``. The fetcher cannot import it."""
+    lenient = re.compile(r"\.(exists|is_dir|is_file)\(\)")
+    files = (file for package in EVERYTHING for file in (ROOT / package).rglob("*.py"))
+    names = {str(file.relative_to(ROOT)) for file in files if lenient.search(file.read_text())}
+    in_product = {name for name in names if not name.startswith(("synod/chaos/", "scripts/"))}
+    assert in_product == {"agent/mesos/kit.py", "agent/mesos/unpack.py"}

@@ -30,6 +30,7 @@ from journal.security.registrar import fingerprint_of
 from journal.security.tokens import JoinToken
 from journal.security.vault import Vault
 from journal.util.endpoints import address_of
+from journal.util.files import exists
 
 CALL_S = 5.0
 INTRODUCE_S = 1.0
@@ -61,7 +62,7 @@ def join(
     ``name``: the caller's existing name. ``say`` receives each transient error. Raises ``NotJoined``.
     """
     joined = folder / JOINED
-    if (folder / OWN).exists() and joined.exists() and joined.read_bytes().strip() == token.digest.encode():
+    if exists(folder / OWN) and exists(joined) and joined.read_bytes().strip() == token.digest.encode():
         return False
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     private, public = _joining_key(folder / JOINING)
@@ -172,7 +173,7 @@ def _joining_key(path: Path) -> tuple[bytes, bytes]:
     """Return the private and public key to join with, reusing those of an interrupted attempt."""
     from cryptography.hazmat.primitives import serialization
 
-    if not path.exists():
+    if not exists(path):
         private, public = new_key()
         write_atomically(path, private, 0o600)
         return private, public

@@ -7,8 +7,6 @@ import io
 import lzma
 import os
 import shutil
-import ssl
-import subprocess
 import tarfile
 import zipfile
 from collections.abc import Iterator
@@ -29,6 +27,7 @@ from cluster.records.definitions import Download
 from tests.harness.sets import long
 from tests.support.agent.downloads import Server, happened, serving
 from tests.support.agent.mesos import RUNTIMES, site
+from tests.support.private_ca import private_server
 
 pytestmark = pytest.mark.system
 
@@ -148,12 +147,7 @@ async def test_https_needs_a_certificate_that_the_task_trusts(
     server: Server,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    pem = tmp_path / "pem"
-    key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", f"{pem}.key")
-    command = ["openssl", "req", "-x509", *key, "-out", str(pem), "-subj", "/CN=localhost"]
-    await trio.run_process(command, stderr=subprocess.DEVNULL)
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(pem, f"{pem}.key")
+    tls, pem = private_server(tmp_path)
     monkeypatch.setitem(FILES, "/own.pem", pem.read_bytes())
     with serving(FILES, tls) as secure:
         async with site(request, runtime) as here:

@@ -1,21 +1,16 @@
 """The address guard as a pure function, and requests to this test's own servers on loopback."""
 
-import datetime
 import socket
-import ssl
 
 import pytest
 import trio
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from api.events import webhooks
 from api.events.addresses import origin_of, refusal
 from api.events.retries import Undelivered
 from cluster.records.events import Endpoint
 from tests.api.events.receiver import receiver
+from tests.support.private_ca import private_server
 
 ANYWHERE = ("0.0.0.0/0", "::/0")
 
@@ -112,15 +107,7 @@ async def test_a_closed_port_and_silence_are_retried(monkeypatch):
 
 
 async def test_the_certificate_must_be_the_names(tmp_path, monkeypatch):
-    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=chat")
-    valid = datetime.datetime(2020, 1, 1), datetime.datetime(2120, 1, 1)
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, *valid)
-    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("chat.test")]), False)
-    file = tmp_path / "chat.pem"
-    private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    file.write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM) + private)
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(file)
+    tls, file = private_server(tmp_path, "chat.test")
     monkeypatch.setenv("SSL_CERT_FILE", str(file))
     monkeypatch.setattr(webhooks, "_trust", webhooks._trust.__wrapped__)
     with receiver(tls) as (port, got):
