@@ -81,6 +81,8 @@ _HTTP_STATUSES: Final = {
 }
 _THREAD: Final = trio.CapacityLimiter(1)
 _ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
+_BASE64: Final = re.compile(r"[A-Za-z0-9_-]*+={0,2}")
+_TO_URL_SAFE: Final = str.maketrans("+/", "-_", "\r\n")
 _SPACES: Final = re.compile(r"\s*")
 
 
@@ -329,8 +331,11 @@ def _checked_value(value: Any, field: Any) -> Any:
     if field.message_type and isinstance(value, dict):
         return _for_protobuf(value, field.message_type)
     if field.type == field.TYPE_BYTES and isinstance(value, str):
-        # protobuf decodes URL-safe Base64, in which Python warns of these two and will later drop them.
-        return value.replace("+", "-").replace("/", "_")
+        # protobuf skips what is not in the URL-safe alphabet, and Python warns of "+" and "/" there.
+        text = value.translate(_TO_URL_SAFE)
+        if not _BASE64.fullmatch(text):
+            raise ValueError(f"{field.name} is {value[:40]!r}, which is not Base64")
+        return text
     names = field.enum_type.values_by_name if field.enum_type else None
     # protobuf ignores an unknown name like an unknown field: "GRATER" would be EQUAL.
     if names and isinstance(value, str) and not (value in names or value.isdecimal()):

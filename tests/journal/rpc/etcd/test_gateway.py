@@ -20,7 +20,7 @@ from journal.rpc.etcd import gateway, ranges, view
 from journal.rpc.etcd.api import METHODS
 from journal.rpc.etcd.gateway import parse
 from journal.rpc.pb import etcd_pb2 as pb
-from journal.rpc.pb.etcd_pb2 import TxnRequest
+from journal.rpc.pb.etcd_pb2 import PutRequest, TxnRequest
 from journal.util.endpoints import host_port
 from tests.journal.rpc.etcd.harness import on_a_node
 from tests.support.journal.dispatcher import dispatcher_of
@@ -53,12 +53,18 @@ def test_calls_use_etcds_json_format(node):
         ]
 
 
-@pytest.mark.parametrize("key", ["+/+/", "-_-_"])
+@pytest.mark.parametrize("key", ["+/+/", "-_-_", "+/\r\n+/"])
 @pytest.mark.parametrize("put", ["request_put", "requestPut"])
 def test_nested_bytes_are_read_in_either_alphabet(key, put):
     body = json.dumps({"success": [{put: {"key": key}}]}).encode()
     [txn] = parse(body, TxnRequest)
     assert txn.success[0].request_put.key == b"\xfb\xff\xbf"
+
+
+@pytest.mark.parametrize("value", ["!!!!", "YQ==YQ==", "my-value!", "a b", "YWFhY", "é"])
+def test_text_that_is_not_base64_is_refused(value):
+    with pytest.raises(CallFailed, match="not a PutRequest"):
+        parse(json.dumps({"key": "YQ==", "value": value}).encode(), PutRequest)
 
 
 @on_a_node
