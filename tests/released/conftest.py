@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import json
 import lzma
+import shutil
 import tarfile
 from functools import cached_property
 from pathlib import Path
@@ -57,7 +58,13 @@ class Released:
         """Return its packages, to run."""
         with (self._scratch / "lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            return self._unpacked("source.tar.xz", self._scratch / "source")
+            source = self._unpacked("source.tar.xz", self._scratch / "source")
+            if self._files.name in (FIRST, SECOND) and not (source / "missing_calls.py").exists():
+                shutil.copy(HERE / "missing_calls.py", source)
+                for package in ("agent", "synod"):
+                    with (source / package / "__init__.py").open("a") as file:
+                        file.write('__import__("missing_calls")\n')
+            return source
 
     def cluster(self, place: Path) -> Path:
         """Return a copy of its local cluster's folder, below ``place``."""

@@ -170,6 +170,7 @@ async def test_the_agent_listens_in_a_tasks_network_before_the_task_starts(tmp_p
     assert state.exit_code == 0
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # they are trio's, and idle
 def test_a_kill_at_any_step_harms_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each life goes on where the one before it ended. What the machine keeps is made step by step; what ends
     with a life, a task's own, is begun anew each time, and comes one step further."""

@@ -25,8 +25,12 @@ mkdir -p own/var own/opt own/etc was; for each in opt etc; do mount -t tmpfs -o 
 cp -a /etc/. own/etc; chmod 755 own/var
 for path in /opt /usr/local/bin; do  # what is there stays visible: Python may be among it
     mkdir -p "own$path" "was$path"; mount --bind "$path" "was$path"
-    for each in $(ls "$path" | grep -vx synod); do ln -s "$PWD/was$path/$each" "own$path/"; done
-    mount --bind "own$path" "$path"
+    for each in $(ls "$path" | grep -vx synod); do
+        if [ -L "$path/$each" ]; then cp -P "$path/$each" "own$path/"
+        elif [ -d "$path/$each" ]; then mkdir "own$path/$each"; mount --bind "$path/$each" "own$path/$each"
+        else ln -s "$PWD/was$path/$each" "own$path/"; fi
+    done
+    mount --rbind "own$path" "$path"
 done
 mount --bind own/etc /etc; mount --bind own/var /var/lib; mount -t tmpfs -o mode=755 run /run
 echo up
