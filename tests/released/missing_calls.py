@@ -24,6 +24,6 @@ def _posix_spawn(path, arguments, environment, **options):
 
 
 if not hasattr(os, "pidfd_open"):
-    os.pidfd_open = lambda pid: _call(PIDFD_OPEN, pid, 0)
+    os.pidfd_open = lambda pid, flags=0: _call(PIDFD_OPEN, pid, flags)
     signal.pidfd_send_signal = lambda pidfd, number: _call(PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
 os.posix_spawn = _posix_spawn

@@ -1,5 +1,6 @@
 """Stands in for ``systemctl``: records its calls, and runs a service's commands as its unit says."""
 
+import ctypes
 import os
 import select
 import shlex
@@ -10,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 RUN = Path("/run/systemd")
+PIDFD_OPEN = 434
 
 
 def settings(unit: str) -> list[tuple[str, str]]:
@@ -19,8 +21,9 @@ def settings(unit: str) -> list[tuple[str, str]]:
 
 def stop(unit: str) -> None:
     with suppress(FileNotFoundError, ProcessLookupError):
-        process = os.pidfd_open(int((RUN / unit).read_text()))
-        signal.pidfd_send_signal(process, signal.SIGTERM)
+        pid = int((RUN / unit).read_text())
+        process = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)  # conda-forge's Python lacks the function
+        os.kill(pid, signal.SIGTERM)
         select.select([process], [], [])
     (RUN / unit).unlink(missing_ok=True)
 
