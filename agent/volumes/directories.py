@@ -75,7 +75,7 @@ class DirectoryStore:
         if "/" in name or name in (".", ".."):  # the task may have been refused for that very name
             return None
         directory = self._folder / "tasks" / task / ".volumes" / name
-        return partial(archive.pack, directory) if await _on_disk(directory.is_dir) else None
+        return partial(archive.pack, directory) if await _on_disk(partial(is_dir, directory)) else None
 
     async def export(self, name: str, send: Send) -> None:
         await archive.pack(volume_directory(self._folder, name), send)
@@ -87,7 +87,7 @@ class DirectoryStore:
 
     async def remove(self, name: str) -> None:
         directory = volume_directory(self._folder, name).parent
-        if await _on_disk(directory.exists):
+        if await _on_disk(partial(exists, directory)):
             await _on_disk(partial(_delete, directory))
 
 

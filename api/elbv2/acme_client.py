@@ -22,6 +22,7 @@ from josepy.json_util import encode_b64jose, field
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
 from requests.adapters import HTTPAdapter
+from urllib3.util import create_urllib3_context
 
 from api.elbv2.acme_keys import OrderFailed, private_key
 from cluster.records.certificates import AcmeSettings
@@ -42,6 +43,19 @@ def thumbprint_of(account_key: bytes) -> str:
     return encode_b64jose(JWKEC(key=private_key(account_key)).thumbprint())
 
 
+class _Adapter(HTTPAdapter):
+    """Verifies servers as urllib3 does, but accepts the private CAs that ``journal.util.trust`` does."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._context = create_urllib3_context()  # requests loads the authorities into it
+        self._context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+
+    def build_connection_pool_key_attributes(self, *arguments: Any, **options: Any) -> Any:
+        host, pool = super().build_connection_pool_key_attributes(*arguments, **options)
+        return host, {**pool, "ssl_context": self._context}
+
+
 class _Session:
     """Requests to a CA about one host. Public methods raise ``OrderFailed``."""
 
@@ -49,9 +63,7 @@ class _Session:
         self._settings, self._host = settings, host
         self._net = client.ClientNetwork(account, alg=ES256, user_agent="synod", timeout=REQUEST_TIMEOUT_S)
         self._net.session.hooks["response"].append(self._note_response)
-        # requests loads the authorities into it. Its own context is too strict: see ``journal.util.trust``.
-        adapter = cast(HTTPAdapter, self._net.session.get_adapter("https://"))
-        adapter.poolmanager.connection_pool_kw["ssl_context"] = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self._net.session.mount("https://", _Adapter())
         self._is_gone = False
         self.retry_after_s = 0.0
         """What the CA's last response asked for."""

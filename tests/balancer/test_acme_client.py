@@ -84,3 +84,12 @@ def test_a_private_root_is_trusted_only_where_it_is_named(tmp_path):
         assert RenewalInfo(named, "shop.example").renewal_in_s(FIRST_ID, now=0) > 0
         with pytest.raises(OrderFailed, match="CERTIFICATE_VERIFY_FAILED"):
             RenewalInfo(AcmeSettings(directory=directory), "shop.example").renewal_in_s(FIRST_ID, now=0)
+
+
+def test_a_common_name_does_not_name_the_ca(tmp_path):
+    tls, root = private_server(tmp_path, has_alternative_names=False)
+    with ExitStack() as stack:
+        directory = Boulder(stack, tls).directory.replace("127.0.0.1", "localhost")
+        settings = AcmeSettings(directory=directory, root=root.read_text())
+        with pytest.raises(OrderFailed, match="mismatch"):
+            RenewalInfo(settings, "shop.example").renewal_in_s(FIRST_ID, now=0)

@@ -337,6 +337,8 @@ def _checked_value(value: Any, field: Any) -> Any:
             raise ValueError(f"{field.name} is {value[:40]!r}, which is not Base64")
         return text
     names = field.enum_type.values_by_name if field.enum_type else None
+    if names and isinstance(value, bool):
+        raise ValueError(f"{field.name} is a boolean, not one of {', '.join(names)}")
     # protobuf ignores an unknown name like an unknown field: "GRATER" would be EQUAL.
     if names and isinstance(value, str) and not (value in names or value.isdecimal()):
         raise ValueError(f"{field.name} is {value[:40]!r}, not one of {', '.join(names)}")

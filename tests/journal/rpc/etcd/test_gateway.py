@@ -67,6 +67,11 @@ def test_text_that_is_not_base64_is_refused(value):
         parse(json.dumps({"key": "YQ==", "value": value}).encode(), PutRequest)
 
 
+def test_a_boolean_is_no_enum():
+    with pytest.raises(CallFailed, match="result is a boolean"):
+        parse(b'{"compare": [{"result": true}]}', TxnRequest)
+
+
 @on_a_node
 def test_only_the_probes_of_readiness_fail_without_a_leader(node, monkeypatch):
     probes = "/livez", "/health?serializable=true", "/readyz", "/health", "/health?serializable=false"
