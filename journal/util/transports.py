@@ -41,6 +41,8 @@ def calls_use_grpcio(tls: str) -> bool:
     if _grpcio_pid is None:
         import gc
 
+        # Otherwise grpcio restarts its threads in a child, where they crash on the parent's connections.
+        os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
         # In a child, collecting the last closed channel would join a thread that only the parent has.
         os.register_at_fork(after_in_child=gc.freeze)
         _grpcio_pid = os.getpid()

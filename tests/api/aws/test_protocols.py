@@ -62,6 +62,9 @@ def test_parameters_and_answers_are_what_a_client_means(name: str) -> None:
         reply = asked.protocol.answer(model, operation, answer(operation.output, said), "the-id")
         parsed = received(theirs, operation, reply)
         told = parsed.pop("ResponseMetadata")
+        for member, shape in theirs.operation_model(operation.name).output_shape.members.items():
+            if shape.serialization.get("location") == "statusCode" and member not in said:
+                del parsed[member]  # every response has one
         assert told["HTTPStatusCode"] < 300
         if "query" in model.protocols or "ec2" in model.protocols:
             assert told["RequestId"] == "the-id"

@@ -1,5 +1,11 @@
 // Runs two commands with npm's mesos-framework, and prints their updates: node framework.js HOST PORT
+import { IncomingMessage } from "node:http";
 import framework from "mesos-framework";
+
+// The library takes each "data" event for one record, but Node.js 26 joins the chunks that it decodes.
+IncomingMessage.prototype.setEncoding = function () {
+  return this;
+};
 
 const Mesos = framework.Mesos.getMesos();
 const scheduler = new framework.Scheduler({

@@ -69,6 +69,7 @@ async def stay_open():
 is_open, may_close = threading.Event(), threading.Event()
 threading.Thread(target=trio.run, args=(stay_open,), daemon=True).start()
 is_open.wait()
+in_child(lambda: sys.exit(len(os.listdir("/proc/self/task")) - 1))  # noqa: PTH208  (no thread of grpcio's)
 in_child(own_under_trio)
 may_close.set()
 
