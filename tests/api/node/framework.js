@@ -2,9 +2,12 @@
 import { IncomingMessage } from "node:http";
 import framework from "mesos-framework";
 
-// The library takes each "data" event for one record, but Node.js 26 joins the chunks that it decodes.
-IncomingMessage.prototype.setEncoding = function () {
-  return this;
+// The library takes each "data" event for at most one record, but Node.js 26 joins chunks that arrive together.
+const { emit } = IncomingMessage.prototype;
+IncomingMessage.prototype.emit = function (name, data, ...rest) {
+  if (name !== "data" || !this.headers["mesos-stream-id"]) return emit.call(this, name, data, ...rest);
+  for (const record of data.split(/(?<=\})(?=\d+\n)/)) emit.call(this, name, record);
+  return true;
 };
 
 const Mesos = framework.Mesos.getMesos();
