@@ -156,7 +156,7 @@ ASSIGNABLE = {
     # The interfaces of trio, tarfile, ssl, and of what all programs share.
     *("deadline", "relative_deadline", "check_hostname", "verify_mode", "extraction_filter"),
     *("mode", "mtime", "size", "uid", "gid", "feed.listener", "program.on_stop", "watched.replica"),
-    *("watched.health", "returncode"),
+    *("watched.health", "returncode", "verify_flags"),
     # State that changes while the agent runs.
     *("stream.*", "job.*", "watched.at", "watched.cpu_s", "watched.counters", "task.info", "task.is_to_kill"),
     *("has_trash", "is_leaving", "began_at", "away_since", "steps_left", "plan.steady", "tally.searched"),
