@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import field
 from typing import TYPE_CHECKING, NamedTuple
+lazy from bisect import bisect_left
 
 from journal.model.retention import Retention
 from journal.types import NodeId, Revision, Slot

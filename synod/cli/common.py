@@ -28,7 +28,7 @@ from synod.cli.options import (
     timeout_option,
 )
 from synod.cli.output import warn
-from synod.cli.profiles import settings_of
+lazy from synod.cli.profiles import settings_of
 
 if TYPE_CHECKING:
     from cluster.feed import ClusterFeed

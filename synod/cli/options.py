@@ -22,8 +22,8 @@ from journal.security.access import IDENTITY_VARIABLE, TLS_CHOICES, TLS_VARIABLE
 from journal.util import endpoints
 from journal.util.text import printable
 from journal.util.transports import TRANSPORT_VARIABLE, TRANSPORTS
-from synod import units
 from synod.cli.output import warn
+lazy from synod import units
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 

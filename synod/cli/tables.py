@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import sys
 import unicodedata
-from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
+lazy from bisect import bisect_right
 
 from journal.util.text import printable
 from synod.cli.terminal import screen
@@ -110,6 +110,8 @@ class Table:
 
 def _fitted(widths: Sequence[int], room: int) -> list[int]:
     """Return the widths with the widest columns cut to one width, if they need more than ``room``."""
+    if sum(widths) <= room:
+        return list(widths)
     limits = range(1, max(widths, default=0) + 1)
     limit = bisect_right(limits, room, key=lambda limit: sum(min(width, limit) for width in widths))
     return [min(width, max(limit, 1)) for width in widths]

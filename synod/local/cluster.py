@@ -52,8 +52,8 @@ from synod.local.state import (
     require_free,
     require_port,
 )
-from synod.local.tasks import containers, stop_tasks
 from synod.local.view import NodeView, ballot_of, view_of, what_is_missing
+lazy from synod.local.tasks import containers, stop_tasks
 
 if TYPE_CHECKING:
     from journal.status import NodeStatus

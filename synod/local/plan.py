@@ -35,7 +35,7 @@ from synod.local.state import (
     free_ports,
     next_joiner,
 )
-from synod.local.tasks import instance_of
+lazy from synod.local.tasks import instance_of
 
 NODES_MAX = 9
 SCHEDULER = "scheduler-"

@@ -9,7 +9,7 @@ from journal.model.retention import Retention
 from journal.rpc.pb import journal_pb2 as pb
 from journal.status import NodeMember, NodeStatus, PeerStatus
 from journal.types import NodeId, Revision, Slot
-from journal.versions import Record
+lazy from journal.versions import Record
 
 
 def status_of(reply: pb.NodeStatus) -> NodeStatus:

@@ -357,7 +357,7 @@ UNNEEDED = {
     "get": {"subprocess", "synod.local.cluster", "journal.offers", "synod.cli.tables"},
     "status": {"journal.offers"},
 }
-MODULES_MAX = 260
+MODULES_MAX = 250
 """Most of them are Python's own, click's and protobuf's."""
 
 
