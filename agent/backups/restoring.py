@@ -32,6 +32,7 @@ from cluster.storage.snapshots import to_restore
 from cluster.storage.volumes import SHOWN
 from cluster.update import Table
 from journal.model.witness import is_same_history
+from journal.util.files import is_symlink
 
 
 class Restore(Work):
@@ -194,7 +195,7 @@ class Restore(Work):
             raise VolumeError(f"instance {self._keeper.instance[:SHOWN]} has data of it: add --overwrite")
         data = volume_directory(self._keeper.folder, self._name)
         if self._runtime == PROCESS:
-            is_own_disk = data.is_symlink() or any(it.is_relative_to(data.resolve()) for it in mount_points())
+            is_own_disk = is_symlink(data) or any(it.is_relative_to(data.resolve()) for it in mount_points())
         else:
             is_own_disk = not present.portable or present.id != present.labels.get(ID, "")[:ID_CHARACTERS]
         if is_own_disk and not snapshot.is_dump:

@@ -20,7 +20,7 @@ from agent.host.trees import remove
 from agent.store.manifest import ENTRIES_MAX, PATH_BYTES_MAX, stays_inside
 from agent.volumes.archive import TOP, extract, write_tar
 from agent.volumes.store import VolumeError
-from journal.util.files import is_dir, sync_path
+from journal.util.files import is_dir, is_symlink, sync_path
 
 MIB = 1 << 20
 CHECKSUM_BYTES = 4
@@ -203,7 +203,7 @@ def as_array(output: Path) -> None:
     """
     if not os.path.lexists(only := output / "0"):
         only.symlink_to(".")
-    elif not (only.is_symlink() and only.readlink() == Path()):  # else a step has passed its input on
+    elif not (is_symlink(only) and only.readlink() == Path()):  # else a step has passed its input on
         (array := Path(tempfile.mkdtemp(dir=output.parent))).chmod(0o755)
         for name in {entry.name for entry in output.iterdir()} - {"0"}:
             (array / name).symlink_to(f"0/{name}")

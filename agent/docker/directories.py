@@ -8,7 +8,7 @@ from typing import Any
 from agent.decide.model import LocalTask
 from agent.docker.failures import Failed
 from agent.host.job_directories import FILES, IN_CONTAINER, INPUTS, VARIABLES, create
-from journal.util.files import is_dir
+from journal.util.files import is_dir, is_symlink
 
 
 def with_directories(config: dict[str, Any], local: LocalTask, task_folder: Path) -> dict[str, Any]:
@@ -36,7 +36,7 @@ def _require(working_directory: PurePosixPath, files: Path) -> None:
         return
     below = working_directory.relative_to(root)
     for name in below.parts:
-        if name == ".." or (files := files / name).is_symlink():  # only the container can tell where to
+        if name == ".." or is_symlink(files := files / name):  # only the container can tell where to
             return
         if not is_dir(files):
             raise Failed(f"CannotStartContainerError: the job's files have no directory {below}")

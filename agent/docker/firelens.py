@@ -17,7 +17,7 @@ from typing import Any
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from cluster.records import ContainerDefinition, Secret
-from journal.util.files import exists
+from journal.util.files import exists, is_symlink
 
 DRIVER, ROUTER = "awsfirelens", "firelensConfiguration"
 FOLDER = ".firelens"
@@ -82,7 +82,7 @@ def _address(folder: Path) -> Path:
         for other in link.parent.glob(f"{LINK_PREFIX}*"):
             if not exists(other):  # its agent's directory was deleted
                 other.unlink(missing_ok=True)
-        if not link.is_symlink():
+        if not is_symlink(link):
             link.symlink_to(socket.parent)
     except OSError as error:
         raise Unfit(

@@ -19,7 +19,7 @@ from agent.supervisor import write_json
 from agent.task_hooks import TaskHooks
 from cluster.containers.confinement import CONFINES, Confinement
 from cluster.containers.runtimes import DOCKER
-from journal.util.files import exists
+from journal.util.files import exists, is_symlink
 
 NOTE = "confined.json"
 """Exists while the agent is confined. Its modification time is when that began."""
@@ -115,7 +115,7 @@ def _close(opened: AgentFolder, log: FilteringBoundLogger) -> None:
     for name in PRIVATE:
         (folder / name).mkdir(exist_ok=True)
     for entry in folder.iterdir():
-        if not entry.is_symlink():
+        if not is_symlink(entry):
             entry.chmod(0o711 if entry.name in SEARCHABLE else entry.stat().st_mode & 0o700)
     folder.chmod(0o711)
     for task in (folder / "tasks").iterdir():

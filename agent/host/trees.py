@@ -10,7 +10,7 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from journal.util.files import is_dir
+from journal.util.files import is_dir, is_symlink
 
 BLOCK_BYTES = 512
 """The unit of ``st_blocks``."""
@@ -59,7 +59,7 @@ def remove(directory: Path) -> None:
     with suppress(RecursionError):
         shutil.rmtree(directory, ignore_errors=True)
     with suppress(OSError):
-        if is_dir(directory) and not directory.is_symlink():  # it is too deep, or has closed directories
+        if is_dir(directory) and not is_symlink(directory):  # it is too deep, or has closed directories
             if os.geteuid() != 0:
                 subprocess.run(["chmod", "-R", "u+rwX", "--", directory], capture_output=True, check=False)
             subprocess.run(["rm", "-rf", "--", directory], capture_output=True, check=False)

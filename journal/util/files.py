@@ -1,7 +1,8 @@
 """Writing files so that they survive a power loss, and asking whether they exist.
 
-``Path.exists``, ``is_dir`` and ``is_file`` return False on any error. A failing disk or a missing permission
-would then pass for lost data, which a program replaces. The functions here raise ``OSError`` instead.
+``Path.exists``, ``is_dir``, ``is_file`` and ``is_symlink`` return False on any error. A failing disk or a
+missing permission would then pass for lost data, which a program replaces. The functions here raise
+``OSError`` instead.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from pathlib import Path
 _ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
-def _mode(path: Path) -> int | None:
+def _mode(path: Path, *, follow_symlinks: bool = True) -> int | None:
     try:
-        return path.stat().st_mode
+        return path.stat(follow_symlinks=follow_symlinks).st_mode
     except ValueError:  # a NUL, which no name has
         return None
     except OSError as error:
@@ -35,6 +36,10 @@ def is_dir(path: Path) -> bool:
 
 def is_file(path: Path) -> bool:
     return stat.S_ISREG(_mode(path) or 0)
+
+
+def is_symlink(path: Path) -> bool:
+    return stat.S_ISLNK(_mode(path, follow_symlinks=False) or 0)
 
 
 def sync_path(path: Path) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from journal.util.files import exists
+from journal.util.files import exists, is_symlink
 from journal.util.transports import chosen_transport
 from synod.cli.failures import MISUSE, misuse
 from synod.cli.joining import NEEDS_IDENTITY, check_token
@@ -72,7 +72,7 @@ def machine_units(program: str, options: Sequence[str], folder: MachineFolder) -
     endpoints = [] if program == "node" else ["--endpoints", ",".join(folder.endpoints())]
     given, user = _checked(program, [*options, *endpoints], USERS.get(program))
     given.pop("--endpoints", None)
-    if "--dir" in given and Path(given["--dir"]).is_symlink():
+    if "--dir" in given and is_symlink(Path(given["--dir"])):
         given["--dir"] += "/"  # else chown changes only the link
     lines = list(_unit(program, given, user))
     lines.insert(

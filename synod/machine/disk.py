@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from journal.util.files import exists, is_dir, sync_path
+from journal.util.files import exists, is_dir, is_symlink, sync_path
 from synod.machine.folder import MachineError
 
 RESTORED, LOST, CURRENT = "restored", "lost-", "CURRENT"
@@ -30,13 +30,13 @@ def journal_files(node: Path) -> list[Path]:
 
 
 def require_there(node: Path) -> None:
-    if node.is_symlink() and not is_dir(node):
+    if is_symlink(node) and not is_dir(node):
         raise MachineError(f"{node} links to {node.readlink()}, which is no directory", "Mount or create it.")
 
 
 def delete(paths: Iterable[Path]) -> None:
     for path in paths:
-        if is_dir(path) and not path.is_symlink():
+        if is_dir(path) and not is_symlink(path):
             shutil.rmtree(path)
         else:
             path.unlink()

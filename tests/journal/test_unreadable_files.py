@@ -6,7 +6,7 @@ import os
 import pytest
 
 from journal.security.vault import SEALING, Vault
-from journal.util.files import exists, is_dir, is_file
+from journal.util.files import exists, is_dir, is_file, is_symlink
 
 
 def fail_stat(monkeypatch, path, code):
@@ -29,10 +29,11 @@ def test_what_is_there_and_what_is_not(tmp_path):
     }
     assert answers.pop(".") == (True, True, False) and answers.pop("file") == (True, False, True)
     assert set(answers.values()) == {(False, False, False)}
+    assert [name for name in (".", "file", *answers) if is_symlink(tmp_path / name)] == ["loop"]
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.EACCES])
-@pytest.mark.parametrize("ask", [exists, is_dir, is_file])
+@pytest.mark.parametrize("ask", [exists, is_dir, is_file, is_symlink])
 def test_other_errors_are_raised(tmp_path, monkeypatch, ask, code):
     fail_stat(monkeypatch, tmp_path / "file", code)
     with pytest.raises(OSError, match=os.strerror(code)):

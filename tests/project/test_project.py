@@ -201,8 +201,9 @@ def test_the_source_uses_nothing_that_a_python_built_for_old_systems_lacks():
 
 def test_the_source_does_not_take_a_failed_stat_for_a_missing_file():
     """``journal.util.files`` has what replaces these methods of ``Path``. The fetcher cannot import it."""
-    lenient = re.compile(r"(?<!os\.path)\.(exists|is_dir|is_file)(\(\)|[,)])")
+    lenient = re.compile(r"(?<!os\.path)\.(exists|is_dir|is_file|is_symlink)(\(\)|[,)])")
     files = (file for package in EVERYTHING for file in (ROOT / package).rglob("*.py"))
     names = {str(file.relative_to(ROOT)) for file in files if lenient.search(file.read_text())}
     in_product = {name for name in names if not name.startswith(("synod/chaos/", "scripts/"))}
-    assert in_product == {"agent/mesos/kit.py", "agent/mesos/unpack.py"}
+    asks_dir_entries = {"agent/directories/written.py"}  # which raise
+    assert in_product - asks_dir_entries == {"agent/mesos/kit.py", "agent/mesos/unpack.py"}
