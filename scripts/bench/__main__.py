@@ -8,6 +8,7 @@ import json
 import os
 import platform
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -236,7 +237,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     outcome = Outcome()
     try:
         measure(options, console, outcome)
-    finally:  # also after Ctrl-C
+    finally:  # also after Ctrl-C or SIGTERM
         (options.out / "results.json").write_text(json.dumps(outcome.as_json(), indent=1) + "\n")
         if options.json:
             print(json.dumps(outcome.as_json()))
@@ -249,4 +250,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # the nodes must be stopped too
     sys.exit(main())

@@ -1,7 +1,10 @@
 """A case that fails is reported with its logs, and the other cases are measured all the same."""
 
 import json
+import subprocess
+import sys
 
+import psutil
 import pytest
 import trio
 
@@ -9,6 +12,7 @@ from journal.client import connect
 from scripts.bench import __main__ as command
 from scripts.bench import rows
 from scripts.bench.results import Result, reason_of
+from tests.support.waiting import until
 
 
 async def writes(bench):
@@ -60,6 +64,23 @@ def test_a_failed_case_is_named_and_keeps_the_logs_of_the_nodes(bench_of, tmp_pa
     logs = {log.name: log.read_text() for log in (tmp_path / "out/logs/broken").iterdir()}
     assert "in raises" in logs["traceback.txt"]
     assert any("leader.elected" in log for log in logs.values())
+
+
+@pytest.mark.system
+def test_sigterm_stops_the_nodes_and_writes_the_results(tmp_path):
+    def nodes():
+        return [
+            each for each in psutil.process_iter(["cmdline"]) if f"{tmp_path}/synod-bench-" in str(each.info)
+        ]
+
+    options = ["--no-etcd", "--seconds", "60", "--dir", tmp_path, "--out", tmp_path / "out"]
+    with subprocess.Popen([sys.executable, "-m", "scripts.bench", "lone", *options]) as bench:
+        try:
+            until(lambda: len(nodes()) >= 3)
+        finally:
+            bench.terminate()
+    assert not nodes()
+    assert json.loads((tmp_path / "out/results.json").read_text())["rows"] == []
 
 
 def test_the_reason_of_a_nursery_is_that_of_its_first_error():
