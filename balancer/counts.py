@@ -38,7 +38,7 @@ class Counts(NamedTuple):
         return self.target_2xx + self.target_3xx + self.target_4xx + self.target_5xx
 
     def plus(self, other: Counts) -> Counts:
-        return Counts(*map(operator.add, self, other))
+        return Counts(*map(operator.add, self, other, strict=True))
 
     def since(self, before: Counts) -> Counts:
         """Return the growth. ``own_5xx`` dips while a target's 5xx is being sent."""
@@ -59,7 +59,7 @@ def counts_in(stats: str) -> dict[str, Counts]:
                 found[row[0].removeprefix(BACKEND)] = Counts._make(counts)
                 codes = [0, 0, 0, 0]
             else:
-                codes = list(map(operator.add, codes, own))
+                codes = list(map(operator.add, codes, own, strict=True))
     return found
 
 

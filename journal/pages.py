@@ -107,7 +107,7 @@ class Page(Sequence[tuple[bytes, Record]]):
 
     def fitting(self, size: int) -> int:
         """Return how many leading keys, with their values, fit in ``size`` bytes."""
-        sizes = accumulate(map(add, map(len, self._keys), map(len, self._values)))
+        sizes = accumulate(map(add, map(len, self._keys), map(len, self._values), strict=True))
         return sum(1 for total in sizes if total <= size)
 
     def cut(self, count: int) -> bytes | None:

@@ -190,7 +190,9 @@ class DiskSearches:
             loss = Loss(before - free, in_all, time.time() - since.at, given)
             self._judge(watch, suspects, crews, left, loss)
         if is_cut_short and len(self._fillers.ended_at) == ended:
-            self._since = self._since._replace(unsearched=_Moment(first.at, [*map(add, first.free, rations)]))
+            self._since = self._since._replace(
+                unsearched=_Moment(first.at, [*map(add, first.free, rations, strict=True)])
+            )
 
     def _judge(
         self,

@@ -107,7 +107,7 @@ def rows(state: ClusterState, cluster: str, kind: str, ids: list[str]) -> Iterat
         return (_task(view, next(health)) if view else None for view in views)
     if kind == "machines":
         offered = [_offered(state, cluster, each) for each in ids]
-        return map(_machine, [state.instance(cluster, each) for each in ids], offered)
+        return map(_machine, [state.instance(cluster, each) for each in ids], offered, strict=True)
     if kind == "jobs":
         reasons = why_waiting(state, cluster, ids)
         return iter([_job(state, cluster, it) or _run(state, cluster, it, reasons.get(it, "")) for it in ids])

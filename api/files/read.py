@@ -229,7 +229,9 @@ class _Builder:
                 done = self._open.pop()
                 value = {**done.merged, **done.value} if isinstance(done.value, dict) else done.value
                 value = self._tagged(done.tag, value)
-                self._keep(done.anchor, value, _Size(*map(operator.sub, self._count, done.before)))
+                self._keep(
+                    done.anchor, value, _Size(*map(operator.sub, self._count, done.before, strict=True))
+                )
                 self._add(value, event)
             case yaml.AliasEvent():
                 if event.anchor not in self._anchors:
@@ -270,7 +272,7 @@ class _Builder:
             self._anchors[anchor] = value, count
 
     def _counted(self, more: _Size, event: Any) -> None:
-        self._count = _Size(*map(operator.add, self._count, more))
+        self._count = _Size(*map(operator.add, self._count, more, strict=True))
         if self._count.characters > CHARACTERS_MAX:
             raise self._error(
                 event, f"with its aliases expanded, it has more than {CHARACTERS_MAX >> 20} MiB"

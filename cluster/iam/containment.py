@@ -172,12 +172,12 @@ def _is_void(action: str, resource: str) -> bool:
 
 def covers(outer: str, inner: str) -> bool:
     """Whether everything that fits the pattern ``inner`` surely fits ``outer``. Both are actions, or ARNs."""
-    return all(map(_includes, *_parts(outer, inner)))
+    return all(map(_includes, *_parts(outer, inner), strict=True))
 
 
 def may_overlap(one: str, other: str) -> bool:
     """Whether something may fit both patterns."""
-    return all(map(_meets, *_parts(one, other)))
+    return all(map(_meets, *_parts(one, other), strict=True))
 
 
 def _parts(one: str, other: str) -> tuple[Sequence[str], Sequence[str]]:

@@ -84,13 +84,14 @@ def tasks_health(state: ClusterState, views: Sequence[TaskView]) -> Iterator[Hea
     It is that of the state's present revision, however late it is taken. Only look-ups happen at once.
     """
     instances = [state.instance(view.cluster, view.instance) for view in views]
+    own = map(task_health, views, instances, strict=True)
     judged = targets.judged_groups(state)
     if not judged:
-        return map(task_health, views, instances)
+        return own
     cohorts = [(view.cluster, state.cohort(view)) for view in views]
     one_of_each = dict(zip(cohorts, views, strict=True))
     as_target = {key: _as_target(state, view, judged) for key, view in one_of_each.items() if key[1]}
-    return map(_combined, map(task_health, views, instances), map(as_target.get, cohorts))
+    return map(_combined, own, map(as_target.get, cohorts), strict=True)
 
 
 def _combined(own: Health, as_target: Health | None) -> Health:

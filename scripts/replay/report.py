@@ -127,7 +127,7 @@ def _table(header: list[str], rows: Iterable[list[str]]) -> Iterator[str]:
     lines = [header, *rows]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     for cells in (header, ["-" * width for width in widths], *lines[1:]):
-        yield f"| {' | '.join(map(str.ljust, cells, widths))} |"
+        yield f"| {' | '.join(map(str.ljust, cells, widths, strict=True))} |"
     yield ""
 
 

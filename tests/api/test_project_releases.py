@@ -130,7 +130,7 @@ async def test_the_changes_of_an_older_process_are_numbered(tmp_path, autojump_c
 async def test_moving_a_label_is_a_release_though_no_service_changes(tmp_path, autojump_clock):
     async with site(tmp_path) as shop:
         for hosts in (("a.example", "b.example"), ("b.example", "a.example")):
-            await shop.apply(*map(labelled, ("web", "side"), hosts))
+            await shop.apply(*map(labelled, ("web", "side"), hosts, strict=True))
         assert await listed(shop) == "2pres 1prev"
         result = await shop.command("admin", "RollBackProject", name="shop")
         assert [step["action"] for step in result["steps"] if step["kind"] == "route"] == ["update"] * 2

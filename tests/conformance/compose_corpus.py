@@ -90,7 +90,7 @@ def _case(heading: str, body: str) -> Case:
 
 
 _PARTS = re.split(r"^=== (.+)\n", Path(__file__).with_suffix(".txt").read_text(), flags=re.M)
-CASES = list(map(_case, _PARTS[1::2], _PARTS[2::2]))
+CASES = list(map(_case, _PARTS[1::2], _PARTS[2::2], strict=True))
 ACCEPTED = [case for case in CASES if not case.title.startswith(REFUSED)]
 INVALID = [case for case in CASES if case.title.startswith(REFUSED)]
 

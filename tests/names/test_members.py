@@ -59,9 +59,9 @@ class Routed(World):
         reply = dns.message.from_wire(
             await self.server.reply(query, str(block.subnet[2]), by_tcp=False) or b""
         )
-        return (
-            dns.rcode.to_text(reply.rcode()) if reply.rcode() else sorted(map(str, *(reply.answer or [()])))
-        )
+        if reply.rcode():
+            return dns.rcode.to_text(reply.rcode())
+        return sorted(str(record) for records in reply.answer for record in records)
 
 
 async def test_a_name_follows_the_members_of_the_askers_networks() -> None:

@@ -70,7 +70,7 @@ def known(today, released):
     if isinstance(today, dict) and isinstance(released, dict):
         return {name: known(value, released[name]) for name, value in today.items() if name in released}
     if isinstance(today, list) and isinstance(released, list) and len(today) == len(released):
-        return [*map(known, today, released)]
+        return [*map(known, today, released, strict=True)]
     return today
 
 
