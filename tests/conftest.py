@@ -21,6 +21,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
+from hypothesis.internal.entropy import deterministic_PRNG
 from structlog.dev import ConsoleRenderer, plain_traceback
 
 from synod.testing.sim.determinism import cancelled_in_order, jumping_clock, seed_scheduler
@@ -69,7 +70,8 @@ def pytest_collectstart() -> None:
 
 def pytest_collection_finish() -> None:
     """Spare the cycle collector the tests themselves: a look at all of them takes half a second."""
-    gc.collect()
+    with deterministic_PRNG():  # its first use checks who refers to a generator, and cannot see the frozen
+        gc.collect()
     gc.freeze()
     gc.set_threshold(20_000)
     gc.enable()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -17,6 +16,7 @@ import pytest
 
 from tests.api.world import ROOT, Ecs, Served, define
 from tests.dockerd import IMAGE, Dockerd
+from tests.support.urls import read_url
 from tests.support.waiting import until
 
 SOON = {"Delay": 1, "MaxAttempts": 120}
@@ -109,8 +109,7 @@ def test_a_service_of_containers_is_rolled_without_a_gap(ecs: Ecs, other: Ecs, d
 def page(task: dict[str, Any]) -> str:
     """Return what a task serves on the port of the host that its container was given."""
     [binding] = task["containers"][0]["networkBindings"]
-    with urllib.request.urlopen(f"http://127.0.0.1:{binding['hostPort']}/", timeout=20) as answer:
-        return str(answer.read().decode().strip())
+    return read_url(f"http://127.0.0.1:{binding['hostPort']}/").decode().strip()
 
 
 @pytest.mark.long

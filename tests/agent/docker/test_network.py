@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import urllib.request
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from cluster.records import HostEntry, NetworkMode, PortMapping, SystemControl
 from tests.dockerd import Dockerd
 from tests.support.agent.docker import Host, host, of_task, text_of
 from tests.support.agent.processes import local_task
+from tests.support.urls import read_url
 
 SERVES = "mkdir /tmp/w; echo hello > /tmp/w/index.html; exec httpd -f -p 8080 -h /tmp/w"
 ASKS = (
@@ -49,18 +49,12 @@ async def test_containers_of_a_task_share_an_address(docker: Dockerd, tmp_path: 
             said = await _output(here, spec.container_name(local.id, "other"))
             assert said.startswith("hello\n") and "10.9.8.7\tdb" in said and said.endswith("77\n")
             url = f"http://{interface.private_ipv4_address}:8080/"  # the other container has seen it listen
-            assert await trio.to_thread.run_sync(_get, url) == b"hello\n"
+            assert await trio.to_thread.run_sync(read_url, url) == b"hello\n"
         assert len(addresses) == 2
         for local in tasks:
             for name in ("main", "other"):
                 await runtime.signal(local.id, name, kill=True)
             await here.api.remove(spec.pause_name(local.id), force=True)
-
-
-def _get(url: str) -> bytes:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(url, timeout=20) as answer:
-        return bytes(answer.read())
 
 
 async def _output(here: Host, container: str) -> str:

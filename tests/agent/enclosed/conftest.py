@@ -7,12 +7,12 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.error import URLError
-from urllib.request import ProxyHandler, build_opener
 
 import psutil
 import pytest
 
 from agent.dns import handover
+from tests.support.urls import read_url
 from tests.support.waiting import until
 
 collect_ignore = ["conftest.py"]
@@ -49,8 +49,7 @@ def get(url: str) -> str:
     """Return what a server answers, once it does."""
 
     def answered() -> list[str]:
-        with build_opener(ProxyHandler({})).open(url, timeout=5) as answer:
-            return [answer.read().decode()]
+        return [read_url(url, timeout_s=5).decode()]
 
     return until(answered, f"{url} answers", ignoring=(URLError, ConnectionError))[0]
 

@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
 
 import psutil
 import pytest
@@ -32,6 +31,7 @@ from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, OUTSIDE, run
 from tests.agent.enclosed.firewall import NODE, SYNOD
 from tests.agent.enclosed.machines import SERVES, defined
 from tests.dockerd import Dockerd, dockerd
+from tests.support.urls import read_url
 from tests.support.waiting import until
 
 BRIDGE, BALANCER = "engine", "192.0.2.8"
@@ -142,7 +142,7 @@ def no_request_fails_while_docker_restarts(worker: Worker, web: Web) -> None:
 
     def keep_asking() -> None:
         while not is_back.wait(0.02):
-            build_opener(ProxyHandler({})).open(web.url, timeout=DEADLINE_S).close()
+            read_url(web.url, timeout_s=DEADLINE_S)
 
     with ThreadPoolExecutor(1) as thread:
         asking = thread.submit(keep_asking)

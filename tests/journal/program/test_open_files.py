@@ -5,7 +5,6 @@ from __future__ import annotations
 import resource
 import socket
 import ssl
-import urllib.request
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -22,6 +21,7 @@ from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.harness.sets import long
 from tests.support.agent.prepared import prepared
+from tests.support.urls import read_url
 
 pytestmark = pytest.mark.slow
 
@@ -103,11 +103,7 @@ def test_leaked_connections_crash_no_process_and_lock_out_no_client(tls: str, tm
 
 def get(cluster: LocalCluster, address: str, path: str) -> bytes:
     context = None if cluster.tls == "off" else ssl.create_default_context(cafile=cluster.trusted)
-    with urllib.request.urlopen(
-        f"{cluster.scheme}://{address}{path}", timeout=READY_S, context=context
-    ) as reply:
-        body: bytes = reply.read()
-        return body
+    return read_url(f"{cluster.scheme}://{address}{path}", timeout_s=READY_S, context=context)
 
 
 @pytest.mark.parametrize(("files", "connections"), [(64, 32), (256, 192), (1_024, 768), (65_536, 49_152)])

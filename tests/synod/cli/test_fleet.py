@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,6 +13,7 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
 from tests.support.paced import until
+from tests.support.urls import read_url
 from tests.synod.cli.conftest import ALONE, READY_S, Synod
 
 pytestmark = pytest.mark.slow
@@ -59,9 +59,8 @@ def here(fleet: LocalCluster, monkeypatch: pytest.MonkeyPatch, synod: Synod) -> 
 
 def ecs(cluster: LocalCluster, operation: str, **params: Any) -> Any:
     target = {"X-Amz-Target": f"AmazonEC2ContainerServiceV20141113.{operation}"}
-    asked = urllib.request.Request(f"http://{cluster.api_endpoint}/", json.dumps(params).encode(), target)
-    with urllib.request.urlopen(asked, timeout=READY_S) as reply:
-        return json.loads(reply.read())
+    body = json.dumps(params).encode()
+    return json.loads(read_url(f"http://{cluster.api_endpoint}/", body, target, timeout_s=READY_S))
 
 
 def test_a_service_is_scaled_updated_rolled_back_and_removed(synod: Synod, fleet: LocalCluster) -> None:

@@ -10,7 +10,6 @@ import socket
 import subprocess
 import sys
 import termios
-import urllib.request
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -29,6 +28,7 @@ from tests.dockerd import IMAGE
 from tests.harness.sets import in_ci
 from tests.registry import registry
 from tests.support.paced import until
+from tests.support.urls import read_url
 from tests.synod.cli.conftest import Synod
 
 SERVER = ("--", "sh", "-c", "echo $WORD > /tmp/index.html; trap exit TERM; httpd -f -p 80 -h /tmp & wait")
@@ -92,8 +92,7 @@ def missing():
 
 
 def get(url: str) -> str:
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
-        return response.read().decode().strip()
+    return read_url(url).decode().strip()
 
 
 def stored(operator) -> list:

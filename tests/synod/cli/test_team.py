@@ -8,7 +8,6 @@ import os
 import socket
 import subprocess
 import sys
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
@@ -35,6 +34,7 @@ from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.support.paced import until
+from tests.support.urls import read_url
 from tests.support.waiting import DEADLINE_S
 from tests.synod.cli.conftest import Synod, synod_process
 
@@ -136,8 +136,7 @@ def serve(people: People, name: str, tmp_path) -> None:
 
 def test_a_service_needs_no_image(people):
     def page():
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
-            return response.read()
+        return read_url(url)
 
     [port] = free_ports(1)
     url, name = f"http://127.0.0.1:{port}/", "default-plain"
@@ -305,9 +304,7 @@ def test_a_route_is_added_to_a_listener_that_an_operator_made(people, tmp_path):
     assert done.code == 0 and "blog.example" in done.out, done.err
 
     def get():
-        request = urllib.request.Request(f"http://127.0.0.1:{port}/", headers={"host": "blog.example"})
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as reply:
-            return reply.read()
+        return read_url(f"http://127.0.0.1:{port}/", headers={"host": "blog.example"})
 
     until(lambda: get() == b"blog", ignoring=(OSError,))
     alike(people, "lb", "list")

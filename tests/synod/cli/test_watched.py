@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,6 +13,7 @@ from prometheus_client import Metric
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from tests.support.metrics import ROOT, documented, families, fetch, full_name, value
+from tests.support.urls import read_url
 from tests.support.waiting import until
 from tests.synod.cli.conftest import ALONE, READY_S, Synod
 
@@ -94,9 +94,8 @@ def served(whole: LocalCluster) -> dict[str, dict[str, Metric]]:
     """What each program serves, by its kind."""
     until_ready(whole, 200)
     listing = {"X-Amz-Target": "AmazonEC2ContainerServiceV20141113.ListClusters"}
-    asked = urllib.request.Request(f"http://{whole.api_endpoint}/", b"{}", listing)
-    with urllib.request.urlopen(asked, timeout=READY_S) as reply:
-        assert json.loads(reply.read())["clusterArns"]
+    reply = read_url(f"http://{whole.api_endpoint}/", b"{}", listing, timeout_s=READY_S)
+    assert json.loads(reply)["clusterArns"]
     return {
         name.partition("-")[0]: families(fetch(http, "/metrics")[1])
         for name, http in whole.programs().items()
