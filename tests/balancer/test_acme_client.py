@@ -1,6 +1,10 @@
 """The ACME client against Boulder's behaviour."""
 
-from contextlib import ExitStack
+import select
+import socket
+import threading
+from contextlib import ExitStack, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -76,14 +80,39 @@ def test_a_pending_order_is_asked_no_sooner_than_the_ca_wants(ca):
     assert order.advance(order.place()) is None and order.retry_after_s == 7
 
 
-def test_a_private_root_is_trusted_only_where_it_is_named(tmp_path):
+class Tunnel(BaseHTTPRequestHandler):
+    def do_CONNECT(self):
+        self.server.targets.append(self.path)
+        with socket.create_connection(self.path.split(":")) as target, suppress(ConnectionError):
+            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
+            other = {self.connection: target, target: self.connection}
+            while data := (ready := select.select(other, [], [])[0][0]).recv(65_536):
+                other[ready].sendall(data)
+
+
+def use_proxy(stack, monkeypatch):
+    """Start a proxy and name it in the environment. Return the list of what it is asked to connect to."""
+    proxy = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Tunnel))
+    proxy.targets = []
+    threading.Thread(target=proxy.serve_forever, args=(0.01,)).start()
+    stack.callback(proxy.shutdown)
+    monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{proxy.server_port}")
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    return proxy.targets
+
+
+@pytest.mark.parametrize("has_proxy", [False, True])
+def test_a_private_root_is_trusted_only_where_it_is_named(tmp_path, monkeypatch, has_proxy):
     tls, root = private_server(tmp_path)
     with ExitStack() as stack:
         directory = Boulder(stack, tls).directory
+        proxied = use_proxy(stack, monkeypatch) if has_proxy else []
         named = AcmeSettings(directory=directory, root=root.read_text())
         assert RenewalInfo(named, "shop.example").renewal_in_s(FIRST_ID, now=0) > 0
         with pytest.raises(OrderFailed, match="CERTIFICATE_VERIFY_FAILED"):
             RenewalInfo(AcmeSettings(directory=directory), "shop.example").renewal_in_s(FIRST_ID, now=0)
+    assert bool(proxied) == has_proxy
 
 
 def test_a_common_name_does_not_name_the_ca(tmp_path):
