@@ -40,6 +40,8 @@ LIVE = frozenset(b"%sscan/%06d" % (api, number) for api in (b"", b"etcd/") for n
 OWN_KEYS = b"synod/"
 """The prefix of the keys that a journal creates by itself."""
 COMPACTION_S_MAX = 900.0
+IDLE_S_MIN = 2.0
+"""In less time, one periodic chore decides the figure."""
 
 
 class Side(NamedTuple):
@@ -186,7 +188,7 @@ async def _memory_mb(side: Side) -> float:
 
 
 async def _idle_ms_per_s(side: Side) -> float:
-    pids, seconds = side.bench.cluster.running().values(), side.bench.seconds / 3
+    pids, seconds = side.bench.cluster.running().values(), max(IDLE_S_MIN, side.bench.seconds / 3)
     await settled(side.bench.cluster)  # a node that has become quiet has LevelDB drop its garbage, once
     before = cpu_s(pids)
     await trio.sleep(seconds)
