@@ -8,7 +8,6 @@ import json
 import os
 import platform
 import shutil
-import signal
 import sys
 import tempfile
 import time
@@ -33,6 +32,7 @@ from scripts.bench.nodes import check_nodes
 from scripts.bench.results import Failure, Result, percentiles, reason_of
 from scripts.bench.rows import ROWS, chosen
 from synod.local import LocalCluster
+from synod.local.processes import interrupt_on_sigterm
 
 CURVE = (1, 8, 32, 64, 256, 512, 1_024)
 
@@ -250,5 +250,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # the nodes must be stopped too
+    interrupt_on_sigterm()  # so that the nodes are stopped
     sys.exit(main())

@@ -11,7 +11,6 @@ import argparse
 import os
 import random
 import shlex
-import signal
 import sys
 import time
 from collections.abc import Sequence
@@ -33,6 +32,7 @@ from synod.chaos.judge import RunResult, judge
 from synod.chaos.network import INSIDE, ChaosUnsupported, Network, enclosed, endpoint, require
 from synod.chaos.results import write_results
 from synod.chaos.schedule import BY_NAME, rounds
+from synod.local.processes import interrupt_on_sigterm
 
 EXIT_FAILED = 1
 EXIT_IMPOSSIBLE = 3
@@ -99,7 +99,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         command = enclosed([sys.executable, "-P", "-m", "synod.chaos", *again])
         sys.stdout.flush()
         os.execvp(command[0], command)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    interrupt_on_sigterm()
     return _run_inside(options)
 
 

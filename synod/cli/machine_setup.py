@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import signal
 from collections.abc import Callable, Iterator, Sequence
 from ipaddress import ip_address
 from pathlib import Path
@@ -23,6 +22,7 @@ from synod.cli.joining import check_token, join
 from synod.cli.machine_traits import Traits, given_in, with_traits
 from synod.cli.output import warn
 from synod.cli.systemd import machine_units
+from synod.local.processes import interrupt_on_sigterm
 from synod.machine import disk, enrol, host, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import SYNOD, Foreground
@@ -50,8 +50,7 @@ def changing(folder: MachineFolder, plan: Callable[[], Machine], *, stays: bool 
             if plan().has_systemd:
                 yield Systemd(folder, machine_units, say)
                 return
-            signal.signal(signal.SIGINT, signal.default_int_handler)
-            signal.signal(signal.SIGTERM, lambda _number, _frame: signal.raise_signal(signal.SIGINT))
+            interrupt_on_sigterm()
             manager = stack.enter_context(contextlib.closing(Foreground(folder)))
             yield manager
         if manager.is_supervisor and stays:

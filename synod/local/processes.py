@@ -118,6 +118,12 @@ class Children:
         return process.poll() if process else None
 
 
+def interrupt_on_sigterm() -> None:
+    """Make SIGTERM act as Ctrl-C. It becomes SIGINT, the only signal that trio defers to a safe point."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job starts with it ignored
+    signal.signal(signal.SIGTERM, lambda _number, _frame: signal.raise_signal(signal.SIGINT))
+
+
 @contextlib.contextmanager
 def interrupts_deferred() -> Iterator[None]:
     """Delay Ctrl-C, SIGTERM and SIGHUP. A child that is started but not yet recorded could never be stopped.

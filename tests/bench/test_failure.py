@@ -12,7 +12,6 @@ from journal.client import connect
 from scripts.bench import __main__ as command
 from scripts.bench import rows
 from scripts.bench.results import Result, reason_of
-from tests.support.waiting import until
 
 
 async def writes(bench):
@@ -66,21 +65,42 @@ def test_a_failed_case_is_named_and_keeps_the_logs_of_the_nodes(bench_of, tmp_pa
     assert any("leader.elected" in log for log in logs.values())
 
 
-@pytest.mark.system
-def test_sigterm_stops_the_nodes_and_writes_the_results(tmp_path):
-    def nodes():
-        return [
-            each for each in psutil.process_iter(["cmdline"]) if f"{tmp_path}/synod-bench-" in str(each.info)
-        ]
+TERMINATED_IN_ITS_SECOND_CASE = """
+import runpy, signal, trio
+from scripts.bench import rows
+from scripts.bench.results import Result
 
-    options = ["--no-etcd", "--seconds", "60", "--dir", tmp_path, "--out", tmp_path / "out"]
-    with subprocess.Popen([sys.executable, "-m", "scripts.bench", "lone", *options]) as bench:
-        try:
-            until(lambda: len(nodes()) >= 3)
-        finally:
-            bench.terminate()
-    assert not nodes()
-    assert json.loads((tmp_path / "out/results.json").read_text())["rows"] == []
+async def first(_bench):
+    return [Result("first", "", "nodes", None, ours=[3])]
+
+@trio.lowlevel.enable_ki_protection
+def like_trios_own_code():
+    signal.raise_signal(signal.SIGTERM)
+    print("protected code has finished")
+
+async def second(_bench):
+    like_trios_own_code()
+    await trio.sleep(60)
+
+rows.ROWS = {"first": first, "second": second, "third": first}
+runpy.run_module("scripts.bench", run_name="__main__")
+"""
+
+
+@pytest.mark.system
+def test_sigterm_ends_the_case_stops_the_nodes_and_keeps_the_results(tmp_path):
+    options = ["--no-etcd", "--seconds", "0.1", "--dir", tmp_path, "--out", tmp_path / "out"]
+    command = [sys.executable, "-c", TERMINATED_IN_ITS_SECOND_CASE, *options]
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    finally:
+        left = [each for each in psutil.process_iter(["cmdline"]) if f"{tmp_path}/synod-" in str(each.info)]
+        for node in left:
+            node.kill()
+    assert done.returncode != 0 and "protected code has finished" in done.stdout, done.stderr
+    assert not left
+    written = json.loads((tmp_path / "out/results.json").read_text())
+    assert [row["row"] for row in written["rows"]] == ["first"] and not written["failures"]
 
 
 def test_the_reason_of_a_nursery_is_that_of_its_first_error():
