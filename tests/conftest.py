@@ -70,7 +70,8 @@ def pytest_collectstart() -> None:
 
 def pytest_collection_finish() -> None:
     """Spare the cycle collector the tests themselves: a look at all of them takes half a second."""
-    with deterministic_PRNG():  # its first use checks who refers to a generator, and cannot see the frozen
+    # At first use Hypothesis checks who refers to its PRNG, and it cannot see frozen objects.
+    with deterministic_PRNG():
         gc.collect()
     gc.freeze()
     gc.set_threshold(20_000)

@@ -205,5 +205,5 @@ def test_the_source_does_not_take_a_failed_stat_for_a_missing_file():
     files = (file for package in EVERYTHING for file in (ROOT / package).rglob("*.py"))
     names = {str(file.relative_to(ROOT)) for file in files if lenient.search(file.read_text())}
     in_product = {name for name in names if not name.startswith(("synod/chaos/", "scripts/"))}
-    asks_dir_entries = {"agent/directories/written.py"}  # which raise
+    asks_dir_entries = {"agent/directories/written.py"}  # the methods of ``os.DirEntry`` do raise
     assert in_product - asks_dir_entries == {"agent/mesos/kit.py", "agent/mesos/unpack.py"}

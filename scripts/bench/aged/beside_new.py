@@ -41,7 +41,7 @@ OWN_KEYS = b"synod/"
 """The prefix of the keys that a journal creates by itself."""
 COMPACTION_S_MAX = 900.0
 IDLE_S_MIN = 2.0
-"""In less time, one periodic chore decides the figure."""
+"""Over a shorter time, one periodic task would dominate the figure."""
 
 
 class Side(NamedTuple):
