@@ -119,6 +119,7 @@ def test_a_node_without_leader_and_with_a_full_disk_says_so(synod: Synod, tmp_pa
         assert value(got, "synod_ready") == value(got, "synod_has_leader") == 0
         alarms = {sample.labels["alarm"]: sample.value for sample in got["synod_alarm"].samples}
         assert {name for name, on in alarms.items() if on} == {"no_leader", "disk_nearly_full"}
+        until(lambda: synod("status", "--endpoints", listen).code == 0, "gRPC, which opens after the probes")
         (node,) = synod("status", "--endpoints", listen, "--json").json["nodes"]
         assert "no leader" in node["health"] and "disk nearly full" in node["health"]
         assert "alarm below 1073741824 MiB" in node["health"]
