@@ -19,7 +19,7 @@ import trio
 from journal.client.errors import OfferRejected
 from journal.client.reads import Reads
 from journal.client.router import Router
-from journal.connection import LINEARIZABLE, Consistency, at_least
+from journal.connection import LINEARIZABLE, Consistency, GetReply, ScanReply, at_least
 from journal.errors import InvalidRequest, RevisionCompacted
 from journal.offers import (
     Adjust,
@@ -88,8 +88,9 @@ class Transaction:
     async def record(self, key: bytes) -> Record | None:
         """Return the record of ``key`` as it was before this transaction, with its revisions."""
         if key not in self._keys:
-            reply = await self._reads.get_many([key], self.revision, self._level(), self._timeout_s)
-            self.revision = reply.revision
+            reply = await self._at_revision(
+                lambda: self._reads.get_many([key], self.revision, self._level(), self._timeout_s)
+            )
             self._keys[key] = reply.records[0]
         return self._keys[key]
 
@@ -99,8 +100,9 @@ class Transaction:
         # Buffered deletes may hide stored keys, so read that many keys beyond the limit.
         hidden = len(self._written) if limit is not None else 0
         base_limit = None if limit is None or self._deleted_ranges else limit + hidden
-        reply = await self._reads.scan(start, end, self.revision, self._level(), base_limit, self._timeout_s)
-        self.revision = reply.revision
+        reply = await self._at_revision(
+            lambda: self._reads.scan(start, end, self.revision, self._level(), base_limit, self._timeout_s)
+        )
         scanned_to = end if reply.next_key is None else reply.next_key
         if not scanned_to or start < scanned_to:
             self._ranges[start, scanned_to] = None
@@ -115,6 +117,14 @@ class Transaction:
                 if written.value is not None:
                     values[key] = written.value
         return sorted(values.items())[:limit]
+
+    async def _at_revision[R: (GetReply, ScanReply)](self, read: Callable[[], Awaitable[R]]) -> R:
+        """Return the result of ``read`` at the transaction's revision, which the first response fixes. A read
+        that began before that response may have been served at another revision, and is then repeated."""
+        reply = await read()
+        if self.revision is None:
+            self.revision = reply.revision
+        return reply if reply.revision == self.revision else await read()
 
     def _level(self) -> Consistency:
         return self._consistency if self.revision is None else at_least(self.revision)

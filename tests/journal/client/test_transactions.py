@@ -15,7 +15,7 @@ from journal.errors import InvalidRequest
 from journal.offers import Offer, Put, Reason
 from tests.support.examples import examples
 
-from .fake import FakeCluster, Fault, Faults, client
+from .fake import FakeCluster, FakeConnection, Fault, Faults, client
 
 
 async def increment(transaction: Transaction) -> int:
@@ -75,6 +75,46 @@ async def test_transaction_reads_one_revision_despite_concurrent_writes(autojump
 
         assert await journal.transact(look) == (b"1", b"1")
         assert journal.counters.conflicts == 0, "it writes nothing, so nothing can be in conflict"
+
+
+@pytest.mark.parametrize("second", ["get", "scan"])
+async def test_concurrent_first_reads_share_a_revision_and_lose_no_update(
+    autojump_clock, monkeypatch, second
+):
+    """A transfer commits after the first read was served, and before its response has arrived."""
+    cluster, seen, fast_get = FakeCluster(), [], FakeConnection.get
+
+    async def slow_get(self, keys, **terms):
+        reply = await fast_get(self, keys, **terms)
+        await trio.sleep(1)
+        return reply
+
+    async def move(transaction):
+        values = {}
+
+        async def get(key):
+            values[key] = int(await transaction.get(key))
+
+        async def scan(key):
+            [(_key, value)] = await transaction.scan(key, key + b"\0")
+            values[key] = int(value)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(get, b"a")
+            if not seen:
+                await trio.sleep(0.5)
+                await other.offer(Offer((Put(b"a", b"1"), Put(b"b", b"-1"))))
+            nursery.start_soon(get if second == "get" else scan, b"b")
+        seen.append(values[b"a"] + values[b"b"])
+        transaction.put(b"a", b"%d" % (values[b"a"] + 1))
+        transaction.put(b"b", b"%d" % (values[b"b"] - 1))
+
+    async with client(cluster) as journal, client(cluster, seed=2) as other:
+        await other.offer(Offer((Put(b"a", b"0"), Put(b"b", b"0"))))
+        monkeypatch.setattr(FakeConnection, "get", slow_get)
+        await journal.transact(move)
+    assert set(seen) == {0}
+    assert [cluster.journal.get(key).value for key in (b"a", b"b")] == [b"2", b"-2"]
 
 
 async def test_insert_into_a_scanned_range_is_a_conflict(autojump_clock: object) -> None:
