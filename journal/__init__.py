@@ -23,7 +23,7 @@ The packages, from the top layer down; each may use those below it:
 The top-level modules hold shared definitions: ``types``, ``errors``, ``limits``; data formats (``offers``,
 ``entries``, ``commits``, ``pages``, ``versions``, ``status``); the interfaces that a node (``ports``) and a
 client (``connection``) depend on; and ``fleet`` (timings that scale with the number of clients).
-``decoding`` has the hot loops of ``commits``.
+``decoding`` has the hot loops of ``commits``. ``keys`` builds applications' keys from tuples.
 """
 
 from journal import moved as _moved  # noqa: F401  # keeps the released import paths
