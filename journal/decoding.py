@@ -29,6 +29,11 @@ class Change(NamedTuple):
     value: bytes | None
     lease: int
 
+    @property
+    def previous(self) -> bytes | None:
+        """The key's value before the commit; None if it was absent. Only with ``previous=True``."""
+        raise AttributeError("this change has no previous value: pass previous=True to tail or consume")
+
 
 class _Reversal(Change):
     """A change to a key that the same offer both put and deleted. After such a put the key's versions start

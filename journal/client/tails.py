@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
+from journal.client.previous import PreviousValues
 from journal.client.quiet import PROGRESS_S
 from journal.client.reads import Reads
 from journal.client.router import FAILOVER_ERRORS, AttemptTimeout, Router
@@ -81,6 +82,7 @@ class Tail[E: TailMessage | SnapshotPage]:
         prefixes: Sequence[bytes],
         snapshot: bool,
         keys: Sequence[bytes] = (),
+        previous: bool = False,
     ) -> None:
         self.revision = Revision(0)
         """The last revision delivered, by iteration or by ``commits``. Resume after it."""
@@ -93,6 +95,7 @@ class Tail[E: TailMessage | SnapshotPage]:
         self._config = router.config
         self._after = after
         self._snapshot = snapshot
+        self._previous = PreviousValues(reads) if previous else None
         self._position = Revision(after or 0)
         self._send, self._receive = trio.open_memory_channel[TailMessage | SnapshotPage](1)
         self._arrived: deque[TailMessage | SnapshotPage] = deque()
@@ -275,9 +278,7 @@ class Tail[E: TailMessage | SnapshotPage]:
                     if message.last >= message.first:
                         self._router.saw(message.last)
                         self._advanced_at = trio.current_time()
-                        # Send first: after a process pause, ``silence`` may have expired and cancel the send.
-                        await self._send.send(message)
-                        self._position = message.last
+                        await self._deliver(message)
                     elif not is_quiet and message.current <= message.last:  # else the node has more to send
                         await self._check_idle(endpoint)
                     if message.current <= message.last:
@@ -286,6 +287,18 @@ class Tail[E: TailMessage | SnapshotPage]:
                         2 * PROGRESS_S if is_quiet else self._stream_timeout_s
                     )
             raise Unavailable(f"{endpoint} ended the stream")
+
+    async def _deliver(self, message: TailMessage) -> None:
+        """Pass a verified message to the consumer; with previous values, in parts if they are large."""
+        while True:
+            part = message if self._previous is None else await self._previous.first_part(message)
+            # Send first: after a process pause, the stream's timeout may have expired and cancel the send.
+            await self._send.send(part)
+            self._position = part.last
+            if part.last == message.last:
+                return
+            rest = message.commits[len(part.commits) :]
+            message = message._replace(first=Revision(part.last + 1), commits=rest)
 
     def _verify_contiguous(self, message: TailMessage, endpoint: str) -> None:
         """Raise ``ProtocolViolation`` unless ``message`` continues the verified history without a gap."""
