@@ -62,23 +62,26 @@ def synod_cluster(
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """Check the history as a part of the test. In the fixture's teardown, it would count as passed."""
-    cluster = item.stash.get(_CLUSTER, None)
-    if cluster is None:
-        return (yield)
+    try:
+        yield  # the test may ask for its cluster only now, by ``request.getfixturevalue``
+    except (Exception, pytest.fail.Exception) as error:
+        if cluster := item.stash.get(_CLUSTER, None):
+            result = cluster.check()
+            report = cluster.report(result, _command(item), f"{type(error).__name__}: {error}")
+            error.add_note("\n".join([*(result.problems or [result.text]), f"report: {report}"]))
+        raise
+    if cluster := item.stash.get(_CLUSTER, None):
+        result = cluster.check()
+        if not result.ok:
+            report = cluster.report(result, _command(item))
+            pytest.fail("\n".join([*result.problems, f"report: {report}"]), pytrace=False)
+        print(result.text)
+
+
+def _command(item: pytest.Item) -> str:
     import shlex
 
-    again = shlex.join(["pytest", item.nodeid])
-    try:
-        yield
-    except (Exception, pytest.fail.Exception) as error:
-        result = cluster.check()
-        report = cluster.report(result, again, f"{type(error).__name__}: {error}")
-        error.add_note("\n".join([*(result.problems or [result.text]), f"report: {report}"]))
-        raise
-    result = cluster.check()
-    if not result.ok:
-        pytest.fail("\n".join([*result.problems, f"report: {cluster.report(result, again)}"]), pytrace=False)
-    print(result.text)
+    return shlex.join(["pytest", item.nodeid])
 
 
 @pytest.fixture

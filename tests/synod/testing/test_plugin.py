@@ -40,8 +40,8 @@ def test_lost_write(synod_cluster, monkeypatch):
     with synod_cluster.connect() as journal:
         journal.put(b"a", b"2", lease=7)
 
-def test_crash(synod_cluster):
-    synod_cluster._local.kill_node(1)
+def test_crash_of_a_cluster_requested_by_name(request):
+    request.getfixturevalue("synod_cluster")._local.kill_node(1)
 
 def test_own_mistake(synod_cluster):
     assert False
