@@ -31,6 +31,10 @@ VIRTUAL_S_MAX = 600.0
 FAULTS_SHOWN = 20
 DIFFERENCE_CHARS = 400
 _NODE_EVENTS = ("KILLED", "POWER LOST", "PAUSED", "STOPPED", "FAILED", "leader.elected")
+_ASYNCIO_HINT = (
+    "synod_sim runs trio, and cannot simulate asyncio: use trio.sleep and trio.open_nursery,"
+    " or test this code on real nodes, with synod_cluster.connect_asyncio()"
+)
 
 
 class SimulationFailed(AssertionError):
@@ -95,6 +99,8 @@ class Simulator:
             return _Run(world, f"the scenario still runs after {VIRTUAL_S_MAX:g} virtual s: {advice}")
         if world.violations:
             return _Run(world, f"violated: {world.violations[0]}")
+        if isinstance(cause, RuntimeError) and "event loop" in str(cause):
+            return _Run(world, f"RuntimeError: {cause}. {_ASYNCIO_HINT}", cause)
         if cause:
             return _Run(world, f"{type(cause).__name__}: {cause}", cause)
         # The folds are a complete tail, so the final one has nothing left to deliver.

@@ -1,6 +1,7 @@
 """The fixture ``synod_sim``: its faults, its reports, and what it refuses."""
 
 import ast
+import asyncio
 import itertools
 import os
 import random
@@ -314,6 +315,12 @@ def test_code_that_would_hang_gets_an_error(client, limit, message, monkeypatch)
         monkeypatch.setattr(*limit)
     with pytest.raises(SimulationFailed, match=f"seed 1 failed: .*{message}"):
         simulate(with_client(client))
+
+
+@pytest.mark.parametrize("call", [lambda: asyncio.sleep(1), asyncio.gather, asyncio.TaskGroup().__aenter__])
+def test_asyncio_code_gets_a_hint(call):
+    with pytest.raises(SimulationFailed, match=r"cannot simulate asyncio.*connect_asyncio"):
+        simulate(with_client(lambda _journal: call()))
 
 
 def test_bad_arguments_are_named():
