@@ -10,6 +10,7 @@ order, and need not search for one. The steps:
 5. Rejections: each reason was true at some point between invocation and completion.
 6. Reads: they are not stale, are monotonic per client, and equal the model's state.
 7. Leases: none expires before its TTL has elapsed, or is reported as gone while it exists.
+8. Transactions: what their functions read and wrote is strictly serializable (``transactions``).
 
 Unrecorded clients (``foreign_any``) leave some facts in doubt: see ``leases``, and ``Model.recreated``. They
 may also compact commits before any tail is recorded. The replay then resumes at the next recorded key space,
@@ -58,11 +59,12 @@ from synod.history.model import (
     effects_of,
     failed_conditions,
     possible_failures,
-    same_value,
+    wrong_change,
 )
 from synod.history.report import Report, Rule, Violation
 from synod.history.seen import ObservedRevisions, observations
 from synod.history.tails import filter_anomaly, sequence_anomaly
+from synod.history.transactions import TransactionChecker
 
 EXPIRY_LABEL = re.compile(r"lease (\d+) expired")
 """The label of a lease expiry, which the leader commits without a client id."""
@@ -127,6 +129,8 @@ class _Checker:
         self._leases()
         self._gone_leases()
         self._hash_chains()
+        committed = ((revision, offer) for _, revision, offer in self.committed)
+        TransactionChecker(self.report, self.commits, committed, self._model_of, self._window).run()
         self.report.commits = [self.commits[revision] for revision in sorted(self.commits)]
         return self.report
 
@@ -338,17 +342,8 @@ class _Checker:
         if isinstance(effects, Failure):
             self.violated(time, Rule.CONDITIONS, f"{where}, although {effects.text}", operation)
             return None
-        for key in sorted(effects.changes.keys() | actual.keys()):
-            expected, got = effects.changes.get(key), actual.get(key)
-            if (
-                expected is None
-                or got is None
-                or expected.lease != got.lease
-                or not same_value(expected.value, got.value, computed=key in effects.computed)
-            ):
-                text = f"{where} and changed {key!r} to {_value(got)} instead of {_value(expected)}"
-                self.violated(time, Rule.EFFECTS, text, operation)
-                break
+        if difference := wrong_change(effects, actual):
+            self.violated(time, Rule.EFFECTS, f"{where} and {difference}", operation)
         return effects
 
     def _replay_system_commit(self, commit: Commit, actual: dict[str, Change]) -> Effects | None:
@@ -525,7 +520,10 @@ class _Checker:
             expected = [(key, state.get(key)) for key in asked.keys]
             got = list(zip(asked.keys, answer.records, strict=False))
         elif isinstance(asked, ScanRequest) and isinstance(answer, ScanResponse):
-            expected = [*state.scan(asked.start, answer.next_key or asked.end)]
+            if asked.reverse:
+                expected = [*reversed(state.scan(answer.next_key or asked.start, asked.end))]
+            else:
+                expected = [*state.scan(asked.start, answer.next_key or asked.end)]
             got = [*answer.items]
         else:
             raise HistoryInvalid(f"operation {operation.name}: the response does not match the request")
@@ -652,11 +650,3 @@ def _difference(one: Commit, other: Commit) -> str:
     if _name(one) != _name(other):
         return f"{_name(one)} in one tail, {_name(other)} in another"
     return f"{_name(one)} as {one.changes} in one tail, as {other.changes} in another"
-
-
-def _value(change: Change | None) -> str:
-    if change is None:
-        return "nothing"
-    if change.value is None:
-        return "deleted"
-    return repr(change.value) + (f" lease {change.lease}" if change.lease else "")

@@ -5,8 +5,8 @@ JSON, and everywhere in this package, they are represented as latin-1 strings, w
 for plain text, lossless for other data, and sort in byte order. Client ids are hexadecimal. Times are
 nanoseconds of the machine's monotonic clock, which all processes of one machine share.
 
-The checker must be independent of the system under test: only the recording client and the
-workloads (``client``, ``load``, ``workloads``, ``etcd``) import from ``journal``.
+The checker must be independent of the system under test: only the recording clients and the
+workloads import from ``journal``.
 """
 
 from __future__ import annotations
@@ -42,6 +42,8 @@ class OfferRequest:
     """(client id, sequence), if the recording client knew it at invocation."""
     by_id: bool = False
     """True if ``id`` ties it to its commit, which then has the application's own label."""
+    run: tuple[int, int] | None = None
+    """For a transaction's offer: the ``op`` of its client's ``transact``, and the index of the run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +61,7 @@ class ScanRequest:
     consistency: str
     at_least: int = 0
     at: int | None = None
+    reverse: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,8 +102,20 @@ class KeepAliveRequest:
     lease: int
 
 
+@dataclass(frozen=True, slots=True)
+class TransactRequest:
+    """A call of ``transact``. The operation's ``runs`` say what its function read and wrote."""
+
+
 Request = (
-    OfferRequest | GetRequest | ScanRequest | TailRequest | OutcomeRequest | CompactRequest | KeepAliveRequest
+    OfferRequest
+    | GetRequest
+    | ScanRequest
+    | TailRequest
+    | OutcomeRequest
+    | CompactRequest
+    | KeepAliveRequest
+    | TransactRequest
 )
 
 
@@ -180,6 +195,20 @@ class LeaseGone:
     """The response to a keep-alive for a lease that no longer exists."""
 
 
+@dataclass(frozen=True, slots=True)
+class Returned:
+    """``transact`` returned its function's result: after a commit at ``commit``, or without one."""
+
+    commit: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Raised:
+    """``transact`` raised its function's own exception."""
+
+    error: str
+
+
 Response = (
     Accepted
     | Rejected
@@ -191,6 +220,8 @@ Response = (
     | Ended
     | KeptAlive
     | LeaseGone
+    | Returned
+    | Raised
 )
 
 
@@ -221,6 +252,47 @@ class Message:
     commits: tuple[Commit, ...]
 
 
+class ValueRead(NamedTuple):
+    """The value that a transaction's function got for a key."""
+
+    key: str
+    result: str | None
+    writes: range
+    """How many writes the run had made, at each moment of the read."""
+
+
+class RecordRead(NamedTuple):
+    """The record that a transaction's function got for a key, which ignores its own writes."""
+
+    key: str
+    result: Record | None
+
+
+class RangeRead(NamedTuple):
+    """The keys and values that a transaction's function got from a scan."""
+
+    start: str
+    end: str
+    limit: int | None
+    reverse: bool
+    result: tuple[tuple[str, str], ...]
+    writes: range
+
+
+Read = ValueRead | RecordRead | RangeRead
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One run of a transaction's function, which ended at ``time``. Its reads claim ``revision``."""
+
+    time: int
+    revision: int
+    reads: tuple[Read, ...]
+    writes: tuple[Mapping[str, Any], ...]
+    expect: tuple[tuple[str, int], ...]
+
+
 @dataclass(slots=True)
 class Operation:
     """One client operation in a history: its request, and its response if one arrived."""
@@ -232,6 +304,7 @@ class Operation:
     completed: int | None = None
     answer: Response | None = None
     messages: list[Message] = field(default_factory=list)
+    runs: list[Run] = field(default_factory=list)
 
     @property
     def name(self) -> str:
@@ -281,7 +354,7 @@ class History:
 
 def _parse_request(kind: str, o: Mapping[str, Any]) -> Request:
     if kind == "offer":
-        ident = o.get("id")
+        ident, run = o.get("id"), o.get("run")
         return OfferRequest(
             label=o["label"],
             mutations=tuple(o["mutations"]),
@@ -291,11 +364,13 @@ def _parse_request(kind: str, o: Mapping[str, Any]) -> Request:
             at=o.get("at", 0),
             id=(ident[0], ident[1]) if ident else None,
             by_id=o.get("by_id", False),
+            run=(run[0], run[1]) if run else None,
         )
     if kind == "get":
         return GetRequest(tuple(o["keys"]), o["consistency"], o.get("at_least", 0), o.get("at"))
     if kind == "scan":
-        return ScanRequest(o["start"], o["end"], o["consistency"], o.get("at_least", 0), o.get("at"))
+        at_least, reverse = o.get("at_least", 0), o.get("reverse", False)
+        return ScanRequest(o["start"], o["end"], o["consistency"], at_least, o.get("at"), reverse)
     if kind == "tail":
         prefixes, keys = tuple(o.get("prefixes", ())), tuple(o.get("keys", ()))
         return TailRequest(o["after"], prefixes, o.get("node"), o.get("final", False), keys)
@@ -305,6 +380,8 @@ def _parse_request(kind: str, o: Mapping[str, Any]) -> Request:
         return CompactRequest(o["revision"])
     if kind == "keep_alive":
         return KeepAliveRequest(o["lease"])
+    if kind == "transact":
+        return TransactRequest()
     raise HistoryInvalid(f"unknown kind {kind!r}")
 
 
@@ -330,7 +407,32 @@ def _parse_response(o: Mapping[str, Any]) -> Response:
         return KeptAlive(o["ttl_ms"])
     if "lease_gone" in o:
         return LeaseGone()
+    if "returned" in o:
+        return Returned(o.get("commit"))
+    if "raised" in o:
+        return Raised(o["raised"])
     raise HistoryInvalid(f"a completion without a known answer: {sorted(o)}")
+
+
+def _parse_read(o: Mapping[str, Any]) -> Read:
+    result = o["result"]
+    if "record" in o:
+        return RecordRead(o["record"], Record(*result) if result else None)
+    fewest, most = o.get("writes", (0, 0))
+    if not 0 <= fewest <= most:
+        raise HistoryInvalid(f"writes: expected two ascending counts, got {o['writes']}")
+    writes = range(fewest, most + 1)
+    if "get" in o:
+        return ValueRead(o["get"], result, writes)
+    start, end = o["scan"]
+    items = tuple((key, value) for key, value in result)
+    return RangeRead(start, end, o.get("limit"), o.get("reverse", False), items, writes)
+
+
+def _parse_run(o: Mapping[str, Any]) -> Run:
+    reads = tuple(map(_parse_read, o.get("reads", ())))
+    expect = tuple((key, revision) for key, revision in o.get("expect", ()))
+    return Run(o["t"], o.get("revision", 0), reads, tuple(o.get("writes", ())), expect)
 
 
 def parse_commit(o: list[Any]) -> Commit:
@@ -397,6 +499,8 @@ def _add_event(history: History, running: dict[tuple[str, int], Operation], o: M
         operation = running[(o["client"], o["op"])]
         commits = tuple(parse_commit(commit) for commit in o["commits"])
         operation.messages.append(Message(o["t"], o["first"], o["last"], commits))
+    elif event == "run":
+        running[(o["client"], o["op"])].runs.append(_parse_run(o))
     elif event == "note":
         history.notes.append(Note(o["t"], o["text"]))
     elif event == "base":

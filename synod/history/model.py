@@ -8,7 +8,7 @@ correct rather than fast.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from operator import attrgetter
@@ -79,6 +79,7 @@ class Model:
         """Start at ``revision``, with ``items`` as the contents of the key space."""
         self.base = self.revision = revision
         self._versions = {key: [Version(record.mod, record)] for key, record in items}
+        self._keys = sorted(self._versions)
         self._foreign: set[int] = set()
         self.leases = Leases()
         if revision:  # what came before was not recorded
@@ -105,6 +106,8 @@ class Model:
                 continue  # created and deleted within one offer: no visible change
             create, nth = (old.create, old.version + 1) if old and key not in deleted else (revision, 1)
             new = None if change.value is None else Record(create, revision, nth, change.lease, change.value)
+            if key not in self._versions:
+                insort(self._keys, key)
             self._versions.setdefault(key, []).append(Version(revision, new))
             self.leases.rebind(old.lease if old else 0, new.lease if new else 0)
         if effects is None:
@@ -145,9 +148,11 @@ class State:
     def get(self, key: str) -> Record | None:
         return self.version(key).record
 
-    def keys(self, start: str, end: str) -> Iterator[str]:
+    def keys(self, start: str, end: str, *, reverse: bool = False) -> Iterator[str]:
         """Yield, in order, every key in [start, end) that has ever existed. An empty ``end`` is unbounded."""
-        yield from sorted(key for key in self._model._versions if start <= key and (not end or key < end))
+        keys = self._model._keys
+        indexes = range(bisect_left(keys, start), bisect_left(keys, end) if end else len(keys))
+        return (keys[index] for index in (reversed(indexes) if reverse else indexes))
 
     def scan(self, start: str, end: str) -> list[tuple[str, Record]]:
         records = ((key, self.get(key)) for key in self.keys(start, end))
@@ -340,6 +345,28 @@ def _members(overlay: _Overlay, key: str, m: Mapping[str, Any], *, add: bool) ->
     fields[m["field"]] = sorted(present, key=lambda member: (isinstance(member, str), member))
     overlay.put(key, encode(fields), overlay.lease(key), computed=True)
     return None
+
+
+def wrong_change(effects: Effects, actual: Mapping[str, Change]) -> str | None:
+    """Describe the first difference between a commit's changes and ``effects``, if there is one."""
+    for key in sorted(effects.changes.keys() | actual.keys()):
+        expected, got = effects.changes.get(key), actual.get(key)
+        if (
+            expected is None
+            or got is None
+            or expected.lease != got.lease
+            or not same_value(expected.value, got.value, computed=key in effects.computed)
+        ):
+            return f"changed {key!r} to {_value(got)} instead of {_value(expected)}"
+    return None
+
+
+def _value(change: Change | None) -> str:
+    if change is None:
+        return "nothing"
+    if change.value is None:
+        return "deleted"
+    return repr(change.value) + (f" lease {change.lease}" if change.lease else "")
 
 
 def same_value(expected: str | None, actual: str | None, *, computed: bool) -> bool:

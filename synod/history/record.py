@@ -76,6 +76,10 @@ class Recorder:
         event = {"event": "message", "client": client, "op": op, "t": now, "first": first, "last": last}
         self._write({**event, "commits": commits})
 
+    def run(self, client: str, op: int, **run: Any) -> None:
+        """Record a run of a transaction's function. Call this before its offer is made."""
+        self._write({"event": "run", "client": client, "op": op, "t": self._clock_ns(), **run})
+
     def note(self, text: str, **facts: Any) -> None:
         """Record a nemesis event, such as a kill or a pause, as context for the report."""
         self._write({"event": "note", "t": self._clock_ns(), "text": text, **facts})

@@ -17,11 +17,14 @@ from synod.history.format import (
     OfferRequest,
     Operation,
     OutcomeRequest,
+    Raised,
     Refused,
     Rejected,
+    Returned,
     ScanRequest,
     ScanResponse,
     TailRequest,
+    TransactRequest,
     Unknown,
 )
 
@@ -53,6 +56,11 @@ class Rule(Enum):
     LEASE_GONE = "a lease is reported as gone only when it is"
     OUTCOME = "an outcome query agrees with the history"
     CHAINS = "nodes that folded the same slots have the same chain"
+    RUN_SNAPSHOT = "every run of a transaction reads the state at one revision, with its own writes"
+    RUN_CONFLICT = "what a committed transaction read still holds just before its commit"
+    RUN_WRITES = "a transaction commits exactly what its function wrote"
+    RUN_STALE = "a transaction that only reads, or raises, saw a state that was current during the call"
+    RUN_OUTCOME = "only a transaction's last run commits, and the call reports whether it did"
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +140,7 @@ def _describe_request(operation: Operation) -> str:
     if isinstance(asked, GetRequest):
         return _short(f"get {list(asked.keys)} {_freshness(asked)}")
     if isinstance(asked, ScanRequest):
-        return f"scan [{asked.start!r}, {asked.end!r}) {_freshness(asked)}"
+        return f"scan [{asked.start!r}, {asked.end!r}) {'in reverse, ' * asked.reverse}{_freshness(asked)}"
     if isinstance(asked, TailRequest):
         node = f" of node {asked.node}" if asked.node is not None else ""
         return f"tail{node} after {asked.after}"
@@ -140,6 +148,8 @@ def _describe_request(operation: Operation) -> str:
         return f"outcome of {asked.label!r}"
     if isinstance(asked, KeepAliveRequest):
         return f"keep lease {asked.lease} alive"
+    if isinstance(asked, TransactRequest):
+        return f"transact, {len(operation.runs)} run{'s' * (len(operation.runs) != 1)}"
     return f"compact below {asked.revision}"
 
 
@@ -163,6 +173,10 @@ def _describe_response(operation: Operation) -> str:
         return f"revision {answer.revision}: {len(answer.items)} key{'s' * (len(answer.items) != 1)}"
     if isinstance(answer, KeptAlive):
         return f"alive for {answer.ttl_ms} ms"
+    if isinstance(answer, Returned):
+        return "returned without a commit" if answer.commit is None else f"committed at {answer.commit}"
+    if isinstance(answer, Raised):
+        return f"raised {answer.error}"
     return type(answer).__name__.lower() if answer is not None else "no response"
 
 

@@ -364,11 +364,11 @@ class SmallChecker:
 
     def _scan(self, o: Event, answer: Event) -> None:
         if "items" in answer and self._is_fresh(o, answer["revision"]):
-            end = o["end"] if answer["next"] is None else answer["next"]
-            records = (
-                [key, self.space.record(key, answer["revision"])]
-                for key in self.space.within(o["start"], end)
-            )
+            if o.get("reverse"):
+                keys = self.space.within(answer["next"] or o["start"], o["end"])[::-1]
+            else:
+                keys = self.space.within(o["start"], answer["next"] or o["end"])
+            records = ([key, self.space.record(key, answer["revision"])] for key in keys)
             if answer["items"] != [item for item in records if item[1]]:
                 self.wrong.append(f"{o['client']}/{o['op']}: the scan at {answer['revision']} is wrong")
 

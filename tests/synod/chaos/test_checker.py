@@ -31,6 +31,7 @@ from synod.history.model import Effects, Failure, Model, effects_of, encode, fai
 from tests.harness.sets import in_ci
 from tests.support.examples import examples
 from tests.synod.chaos.small_checker import SmallChecker
+from tests.synod.chaos.test_transaction_rules import ANOMALIES
 
 MS = 1_000_000
 
@@ -596,7 +597,7 @@ def test_injected_anomaly_is_detected_by_its_rule(
 
 
 def test_every_checker_rule_is_tested_with_an_injected_anomaly() -> None:
-    assert {rule for _, rule in FAULTS} == set(Rule)
+    assert {rule for _, rule in FAULTS} | {rule for rule, _ in ANOMALIES.values()} == set(Rule)
 
 
 def test_lease_expiry_within_the_ttl_of_its_grant_is_detected(tmp_path: Path) -> None:
@@ -773,8 +774,10 @@ def test_exit_code_distinguishes_a_violation_from_an_invalid_file(
 
 def test_checker_does_not_import_the_journal() -> None:
     """Only the recording client and the workloads may import ``journal``."""
+    recorders = "calls", "client", "run_log"
+    workloads = "load", "workloads", "etcd", "transactors", "drivers", "shared_clients"
     for path in sorted(Path(synod.history.__file__).parent.glob("*.py")):
-        if path.name in ("calls.py", "client.py", "load.py", "workloads.py", "etcd.py"):
+        if path.stem in (*recorders, *workloads):
             continue
         for node in ast.walk(ast.parse(path.read_text())):
             names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
