@@ -34,7 +34,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -96,7 +96,7 @@ class _Reads:
             )
         except (plyvel.Error, RuntimeError) as error:
             raise _failed(self._path, error) from error
-        return _iterated(self._path, iterator)
+        return _iterated(self._path, iterator, reverse)
 
 
 class LevelDBStorage(_Reads):
@@ -423,10 +423,18 @@ def _lacks_space(error: Exception) -> bool:
     return any(text in str(error) for text in _NO_SPACE)
 
 
-def _iterated(path: Path, iterator: plyvel.Iterator) -> Iterator[tuple[bytes, bytes]]:
+def _iterated(path: Path, iterator: plyvel.Iterator, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
     try:
         with iterator:
-            yield from iterator
+            if not reverse:
+                yield from iterator
+            elif (last := next(iterator, None)) is not None:
+                yield last
+                yield from iterator
+            else:  # plyvel 1.5.1 also ends at once if the range's only key is its start
+                iterator.seek_to_start()
+                with suppress(StopIteration):
+                    yield iterator.prev()
     except (plyvel.Error, RuntimeError) as error:
         raise _failed(path, error) from error
 

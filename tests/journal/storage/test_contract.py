@@ -51,6 +51,8 @@ async def test_iterate_includes_start_and_excludes_stop_forwards_and_in_reverse(
     assert keys(b"b", b"c", reverse=True) == [b"b\xff", b"b\x00", b"b"]
     assert keys(b"b\x00", None) == [b"b\x00", b"b\xff", b"c"]
     assert keys(b"b\x00", None, reverse=True) == [b"c", b"b\xff", b"b\x00"]
+    assert keys(b"a", b"b", reverse=True) == [b"a"] and keys(b"c", None, reverse=True) == [b"c"]
+    assert keys(b"b", b"b", reverse=True) == keys(b"a\x00", b"b", reverse=True) == []
     assert keys(b"", b"a") == []
     assert keys(b"c\x00", None) == []
     assert keys(b"b", b"b") == []
