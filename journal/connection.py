@@ -112,14 +112,14 @@ class GetReply(NamedTuple):
 
 
 class ScanReply(NamedTuple):
-    """One page of a range in key order."""
+    """One page of a range in key order: ascending, or descending in a reverse scan."""
 
     revision: Revision
     """The revision that was read: pass it as ``at`` of the next page."""
     items: Page
     """The page's (key, record) pairs."""
     next_key: bytes | None
-    """The start key of the next page; None after the last page."""
+    """The start key of the next page, or in a reverse scan its exclusive end; None after the last page."""
 
 
 class TailMessage(NamedTuple):
@@ -172,11 +172,15 @@ class Connection(Protocol):
         consistency: Consistency,
         limit_keys: int,
         limit_bytes: int = 0,
+        reverse: bool = False,
     ) -> ScanReply:
         """Read one page of start <= key < end (``end=b""``: no upper bound).
 
         A page ends at ``limit_keys``, ``limit_bytes`` (0: the node's own) or the node's limits,
         whichever comes first, but holds at least one key if there is one. Errors as ``get``.
+
+        With ``reverse`` the keys descend, and the page covers next_key <= key < end. A node that is too old
+        for that raises ``Unavailable``.
         """
 
     def tail(

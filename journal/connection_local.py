@@ -120,6 +120,7 @@ class LocalConnection:
         consistency: Consistency,
         limit_keys: int,
         limit_bytes: int = 0,
+        reverse: bool = False,
     ) -> ScanReply:
         node = self._node()
         if end and start >= end:
@@ -133,6 +134,7 @@ class LocalConnection:
             at=revision,
             limit_keys=min(limit_keys, limits.scan_keys_max),
             limit_bytes=min(limit_bytes or limits.scan_bytes_max, limits.scan_bytes_max),
+            reverse=reverse,
         )
         return ScanReply(revision, page, next_key)
 

@@ -26,7 +26,7 @@ NUMBERS_BYTES: Final = 32
 
 
 class Page(Sequence[tuple[bytes, Record]]):
-    """A sequence of (key, record) pairs in key order. The pairs are created on access."""
+    """A sequence of (key, record) pairs in the order of their scan. The pairs are created on access."""
 
     __slots__ = ("_keys", "_numbers", "_size", "_values")  # with a ``keys``, ``dict()`` would see a mapping
 
@@ -92,14 +92,14 @@ class Page(Sequence[tuple[bytes, Record]]):
         return self._size
 
     def append(self, key: bytes, record: Record) -> None:
-        """Append one key, which must sort after the existing ones."""
+        """Append one key, which must come after the existing ones."""
         self._size = None
         self._keys.append(key)
         self._numbers += pack(">4Q", *record[:4])
         self._values.append(record.value)
 
     def extend(self, other: Page) -> None:
-        """Append the keys of ``other``, which must sort after the existing ones."""
+        """Append the keys of ``other``, which must come after the existing ones."""
         self._size = None if other._size is None else self.size() + other._size
         self._keys += other._keys
         self._numbers += other._numbers

@@ -602,12 +602,14 @@ class Space:
         keys_only: bool = False,
         counts_only: bool = False,
         visits_deleted: bool = False,
+        reverse: bool = False,
     ) -> tuple[Page, bytes | None]:
         """Like ``scan``, but return a ``Page``, which holds keys, metadata and values in separate arrays.
 
         With ``keys_only`` the values are empty, and with ``counts_only`` only the keys are meaningful.
         With ``visits_deleted``, no tombstone that counts towards ``FOLD_SCAN_RECORDS_MAX`` is skipped, so the
         page's range has at most ``4 * limit_keys + 1000`` of them.
+        With ``reverse`` the keys descend, and the key that is returned is the next page's ``end``.
         """
         at = self._readable(at)
         since = self.compacted if visits_deleted else at
@@ -622,6 +624,7 @@ class Space:
             keys_only=keys_only,
             counts_only=counts_only,
             since=since,
+            reverse=reverse,
         )
 
     def _readable(self, at: int | None) -> int:

@@ -11,6 +11,7 @@ The index is derived and local to a node. It is in no snapshot, and no result de
 **Sentinels.** LevelDB's iterator goes on to the next record, however many markers lie between, before it
 notices the end of its range. So a listed span that follows an unlisted one begins with a *sentinel*, a
 tombstone that stays. Another follows the last key, because the next family is that of the leases.
+Backward scans need no sentinels of their own (``Versions.stored_backwards``).
 
 **Recovery.** Spans that are split or joined are stored at once. A span whose keys have changed is stored
 later, so that one write covers many changes. The header names the *checkpoint*, a revision that all stored
@@ -32,7 +33,7 @@ from typing import Final
 from journal.errors import RecordDamaged
 from journal.space import dead_ranges, spans
 from journal.space.copies import Copies, piece_key
-from journal.space.range_set import between
+from journal.space.range_set import between, part_of, resume_at
 from journal.space.recent import RecentKeys
 from journal.space.record import CREATED, MODIFIED, PAYLOAD, VERSION, Stored, Superseded
 from journal.space.spans import Header, Row, Span
@@ -105,46 +106,61 @@ class LiveKeys:
     # -- reads ----------------------------------------------------------------------
 
     def next_part(
-        self, start: bytes, end: bytes, since: int, keys_max: int
+        self, start: bytes, end: bytes, since: int, keys_max: int, reverse: bool = False
     ) -> tuple[list[bytes] | None, bytes | None]:
-        """Return (the keys of the first part of a range, the start of the next part or None).
+        """Return (the keys of the first part of a range, the start of the next part or None). With
+        ``reverse``, return the keys of its last part, and the end of the part before.
 
-        The keys are sorted, at most ``keys_max``, and include all that are live or were deleted after
+        The keys are ascending, at most ``keys_max``, and include all that are live or were deleted after
         revision ``since``, which must not be compacted. They are None if that part must be iterated.
         """
         if not self._listed_spans:
             return None, None
-        first = bisect_right(self._starts, start) - 1
-        is_listed, knows_deletions = self._spans[first].keys is not None, since >= self._recent.floor
+        passed = self._first_spans(start, end, PART_SPANS + 2 * keys_max // spans.SPAN_KEYS, reverse)
+        is_listed, knows_deletions = passed[0].keys is not None, since >= self._recent.floor
+        collect_deleted = _collect_deleted_backwards if reverse else _collect_deleted
         keys: list[bytes] = []
         deleted: list[bytes] = []
         has_recent_deletions = False
         following: bytes | None = None
-        for span in self._spans[first : first + PART_SPANS + 2 * keys_max // spans.SPAN_KEYS]:
+        for span in passed:
             if is_listed != (span.keys is not None) or len(keys) + len(deleted) > keys_max:
                 break
-            following = span.end if span.end and (not end or span.end < end) else None
+            following = _inside(span.start if reverse else span.end, start, end)
             iterated = None
             if span.deleted_at > since and knows_deletions:
                 has_recent_deletions = True
             elif span.deleted_at > since:
-                low = max(start, span.start)
-                iterated = _collect_deleted(span, since, low, following or end, deleted, keys_max)
+                low, high = max(start, span.start), _inside(span.end, start, end) or end
+                iterated = collect_deleted(span, since, low, high, deleted, keys_max)
             if iterated is not None:
-                following, iterated_end = iterated
-                if following == start:
-                    return None, iterated_end if not end or iterated_end < end else None
+                following, iterated_to = iterated
+                if following == (end if reverse else start):
+                    return None, _inside(iterated_to, start, end)
             if span.keys:
-                keys += between(span.keys, start, following or end, keys_max + 1)
+                keys += between(span.keys, *part_of(start, end, following, reverse), keys_max + 1, reverse)
             if iterated is not None or following is None:
                 break
         if not is_listed:
             return None, following
         if has_recent_deletions:
-            deleted += self._recent.keys_after(since, start, following or end, keys_max + 1)
-            deleted += between(self._folding, start, following or end, keys_max + 1)
-        keys = sorted({*keys, *deleted}) if deleted else keys
-        return (keys[:keys_max], keys[keys_max]) if len(keys) > keys_max else (keys, following)
+            low, high = part_of(start, end, following, reverse)
+            deleted += self._recent.keys_after(since, low, high, keys_max + 1, reverse)
+            deleted += between(self._folding, low, high, keys_max + 1, reverse)
+        keys = sorted({*keys, *deleted}) if deleted else sorted(keys) if reverse else keys
+        if len(keys) <= keys_max:
+            return keys, following
+        if reverse:
+            return keys[-keys_max:], resume_at(keys[-keys_max - 1], reverse)
+        return keys[:keys_max], keys[keys_max]
+
+    def _first_spans(self, start: bytes, end: bytes, count: int, reverse: bool) -> list[Span]:
+        """Return up to ``count`` spans, in the order of a scan that begins at one end of the range."""
+        if reverse:
+            stop = bisect_left(self._starts, end) if end else len(self._spans)
+            return self._spans[max(0, stop - count) : stop][::-1]
+        first = bisect_right(self._starts, start) - 1
+        return self._spans[first : first + count]
 
     def deletions_between(self, first: bytes, last: bytes) -> int:
         """Return an estimate of the deletions that an iterator passes from one key to another."""
@@ -454,6 +470,11 @@ class LiveKeys:
         self._replace(0, len(self._spans), [spans.unindexed(b"", b"")])
 
 
+def _inside(bound: bytes, start: bytes, end: bytes) -> bytes | None:
+    """Return ``bound`` if it divides the range, else None."""
+    return bound if start < bound and (not end or bound < end) else None
+
+
 def _collect_deleted(
     span: Span, since: int, start: bytes, end: bytes, deleted: list[bytes], keys_max: int
 ) -> tuple[bytes, bytes] | None:
@@ -467,6 +488,23 @@ def _collect_deleted(
         if (low := max(first, start)) < last:
             return low, last
         deleted.append(last)
+        if len(deleted) > keys_max:
+            break
+    return None
+
+
+def _collect_deleted_backwards(
+    span: Span, since: int, start: bytes, end: bytes, deleted: list[bytes], keys_max: int
+) -> tuple[bytes, bytes] | None:
+    """Like ``_collect_deleted``, from the end of the range. Return the iterated part's end and start.
+
+    Here the last key of a dead range is looked up first. The iterator's seek stops at that record.
+    """
+    for first, last, _newest, _count in span.tombstones_after(since, start, end, reverse=True):
+        if not end or last < end:
+            deleted.append(last)
+        if (low := max(first, start)) < (high := min(last, end or last)):
+            return high, low
         if len(deleted) > keys_max:
             break
     return None

@@ -47,8 +47,24 @@ class RangeSet:
         bounds[low:high] = ([] if low % 2 else [start]) + ([] if high % 2 else [end])
 
 
-def between(keys: Sequence[bytes], start: bytes, end: bytes, keys_max: int | None = None) -> list[bytes]:
-    """Return those of the sorted ``keys`` that are in the range, or the first ``keys_max`` of them."""
+def between(
+    keys: Sequence[bytes], start: bytes, end: bytes, keys_max: int | None = None, reverse: bool = False
+) -> list[bytes]:
+    """Return those of the sorted ``keys`` that are in the range, or the first ``keys_max`` of them. With
+    ``reverse`` it is the last ``keys_max``, still in ascending order."""
     low = bisect_left(keys, start)
     high = bisect_left(keys, end) if end else len(keys)
-    return list(keys[low : high if keys_max is None else min(high, low + keys_max)])
+    if keys_max is not None and high - low > keys_max:
+        low, high = (high - keys_max, high) if reverse else (low, low + keys_max)
+    return list(keys[low:high])
+
+
+def resume_at(key: bytes, reverse: bool) -> bytes:
+    """Return the bound with which a scan reads ``key`` next: its start, or with ``reverse`` its end."""
+    # A sentinel (``live``) is as long as a bound may be. It is no key, so the scan can leave it out.
+    return key + b"\0" if reverse and len(key) <= KEY_BYTES_MAX else key
+
+
+def part_of(start: bytes, end: bytes, following: bytes | None, reverse: bool) -> tuple[bytes, bytes]:
+    """Return the part of a range that a scan has covered when it continues at ``following``."""
+    return (following or start, end) if reverse else (start, following or end)

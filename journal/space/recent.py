@@ -121,15 +121,17 @@ class RecentKeys:
         while runs and runs[0].last <= revision:
             runs.popleft()
 
-    def keys_after(self, at: int, start: bytes, end: bytes, keys_max: int) -> list[bytes]:
-        """Return keys of the range, unsorted. Up to the ``keys_max``-th lowest of them, they include all that
-        changed after revision ``at``. The index must cover ``at``."""
+    def keys_after(
+        self, at: int, start: bytes, end: bytes, keys_max: int, reverse: bool = False
+    ) -> list[bytes]:
+        """Return keys of the range, unsorted. Up to the ``keys_max``-th lowest of them (with ``reverse``:
+        highest), they include all that changed after revision ``at``. The index must cover ``at``."""
         keys: list[bytes] = []
         for run in reversed(self._runs_after(at)):  # the largest first, which narrow the range most
-            more = between(run.keys, start, end, keys_max)
+            more = between(run.keys, start, end, keys_max, reverse)
             keys += more
             if len(more) == keys_max:
-                end = more[-1]
+                start, end = (more[0], end) if reverse else (start, more[-1])
         return keys
 
     def changed_after(

@@ -3,6 +3,8 @@
 ``plain.scan`` copies the stored records that are visible at the revision straight into the columns. The few
 others, which storage has in an outdated or a too recent version, are then looked up one by one. Where many
 keys were deleted, the index of live keys (``live``) lists the others, which come from the cache or a copy.
+
+A backward scan takes the same steps from the other end of the range.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from typing import Final
 
 from journal.pages import NUMBERS_BYTES, Page
 from journal.space import plain
+from journal.space.range_set import part_of, resume_at
 from journal.space.record import PAYLOAD, VERSION, Stored, value_of
 from journal.space.versions import Versions
 
@@ -33,31 +36,40 @@ def read_page(
     keys_only: bool = False,
     counts_only: bool = False,
     since: int | None = None,
+    reverse: bool = False,
 ) -> tuple[Page, bytes | None]:
     """Return a page of the range as of revision ``at``, which must be readable, and the next page's key.
 
     With ``keys_only``, all values are empty, and none is read from the log. Stored values still count
     towards ``limit_bytes``, which thus bounds the work. ``counts_only`` saves more: the records' numbers may
     be those of a later revision. Keys deleted up to revision ``since``, by default ``at``, may be skipped
-    without counting as work.
+    without counting as work. With ``reverse`` the keys descend, and the next page's key is its ``end``.
     """
     keys_only = keys_only or counts_only
     step_back = versions.presence_at if counts_only else versions.head_at if keys_only else versions.at
     history_end = versions.history_bytes_decoded + HISTORY_BYTES_MAX
+    since = at if since is None else since
     page = Page()
-    following: bytes | None = start
+    if end and start >= end:
+        return page, None
+    following: bytes | None = end if reverse else start
     rows_left = 4 * limit_keys + 1000
     keys_max, keys_min = limit_keys, 16
     while following is not None and len(page) < limit_keys and rows_left > 0:
-        rows = _Rows(keys_only, step_back, history_end)
+        start, end = (start, following) if reverse else (following, end)
+        rows = _Rows(keys_only, step_back, history_end, reverse)
         keys_max = min(keys_max, rows_left)
-        listed, next_part = versions.live.next_part(following, end, at if since is None else since, keys_max)
+        listed, next_part = versions.live.next_part(start, end, since, keys_max, reverse)
         if listed is None:
-            rows.read(versions, following, next_part or end, at, keys_max, rows_left, limit_bytes)
+            low, high = part_of(start, end, next_part, reverse)
+            rows.read(versions, low, high, at, keys_max, rows_left, limit_bytes)
         elif versions.is_cheaper_to_iterate(listed):
             # An iterator runs on to the record after its range, so that must be a live one.
-            rows.read(versions, listed[0], listed[-1], at, keys_max, rows_left, limit_bytes)
+            if reverse:
+                rows.look_up(versions, listed[-1:], at, limit_bytes)
             if rows.following is None:
+                rows.read(versions, listed[0], listed[-1], at, keys_max, rows_left, limit_bytes)
+            if rows.following is None and not reverse:
                 rows.look_up(versions, listed[-1:], at, limit_bytes)
         else:
             rows.look_up(versions, listed, at, limit_bytes)
@@ -66,7 +78,7 @@ def read_page(
         more = Page(rows.keys, rows.numbers, rows.values, rows.size)
         if more.size() > limit_bytes:
             fitting = more.fitting(limit_bytes)
-            following = more.cut(fitting if page or fitting else 1) or following
+            following = _cut(more, fitting if page or fitting else 1, reverse) or following
         page.extend(more)
         limit_bytes -= max(rows.size, rows.stored_bytes) if keys_only else rows.size
         is_full = (limit_bytes <= 0 or rows.hit_byte_limit) and (page or keys_only)
@@ -74,15 +86,22 @@ def read_page(
             break
         # The batches grow, in case the keys that follow are absent at this revision too.
         keys_max, keys_min = max(limit_keys - len(page), keys_min), 2 * keys_min
-    return page, page.cut(limit_keys) or following
+    return page, _cut(page, limit_keys, reverse) or following
+
+
+def _cut(page: Page, count: int, reverse: bool) -> bytes | None:
+    """Truncate ``page`` to ``count`` keys. Return where the scan continues, or None if it had no more."""
+    removed = page.cut(count)
+    return removed and resume_at(removed, reverse)
 
 
 class _Rows:
     """One batch of a scan: the keys of a subrange that exist at a revision, in the columns of a ``Page``."""
 
-    def __init__(self, keys_only: bool, step_back: _StepBack, history_end: int) -> None:
+    def __init__(self, keys_only: bool, step_back: _StepBack, history_end: int, reverse: bool) -> None:
         """``history_end``: the ``Versions.history_bytes_decoded`` past which the batch ends."""
         self._keys_only, self._step_back, self._history_end = keys_only, step_back, history_end
+        self._reverse = reverse
         self.keys: list[bytes] = []
         self.numbers = bytearray()
         self.values: list[bytes] = []
@@ -93,7 +112,7 @@ class _Rows:
         self.count = 0
         """The number of records that were examined, including tombstones."""
         self.following: bytes | None = None
-        """The next key of the range, if there are more."""
+        """Where the scan continues (``resume_at``), if the range has more keys."""
         self.hit_byte_limit = False
 
     def read(
@@ -106,14 +125,14 @@ class _Rows:
         rows_max: int,
         bytes_max: int,
     ) -> None:
-        """Read from ``start`` on, until one of the limits is reached, but at least one record."""
+        """Iterate the range until one of the limits is reached, but at least one record."""
         newer: dict[bytes, Stored] = {}
-        self.following, self.count, self.size, self.stored_bytes = plain.scan(
-            versions.stored(start, end),
+        unread, count, size, stored_bytes = plain.scan(
+            versions.stored_backwards(start, end) if self._reverse else versions.stored(start, end),
             at,
             keys_max,
             rows_max,
-            bytes_max,
+            bytes_max - self.stored_bytes,
             self._keys_only,
             self.keys,
             self.numbers,
@@ -121,11 +140,17 @@ class _Rows:
             newer,
             versions.unstored.records,
         )
+        self.following = unread and resume_at(unread, self._reverse)
+        if self._reverse and self.following == start:  # only a sentinel is left
+            self.following = None
+        self.count += count
+        self.size += size
+        self.stored_bytes += stored_bytes
         self.hit_byte_limit = self.stored_bytes > bytes_max
-        outdated = versions.outdated_keys(start, self.following or end)
+        outdated = versions.outdated_keys(*part_of(start, end, self.following, self._reverse))
         if not (outdated or newer):
             return
-        changed, changed_bytes = sorted(outdated.union(newer)), 0
+        changed, changed_bytes = sorted(outdated.union(newer), reverse=self._reverse), 0
         for index, key in enumerate(changed):
             # Older versions can be larger than the stored ones.
             if (
@@ -141,7 +166,7 @@ class _Rows:
             self.count += key not in newer
 
     def look_up(self, versions: Versions, keys: list[bytes], at: int, bytes_max: int) -> None:
-        """Add ``keys`` from the cache, a copy or one by one, until the batch passes ``bytes_max``."""
+        """Add the ascending ``keys`` from the cache, a copy or one by one, up to about ``bytes_max``."""
 
         def step_back(key: bytes, record: Stored) -> Stored | None:
             is_spent = versions.history_bytes_decoded > self._history_end
@@ -149,7 +174,7 @@ class _Rows:
 
         columns = self.keys, self.numbers, self.values
         first, examined, size = len(self.keys), 0, 0
-        for part, copied in versions.copied(keys):
+        for part, copied in versions.copied_backwards(keys) if self._reverse else versions.copied(keys):
             bytes_left, records = bytes_max - self.stored_bytes - size, copied or versions.young
             count, part_bytes = plain.look_up(
                 part, at, bytes_left, self._keys_only, records, versions.current, step_back, *columns
@@ -157,7 +182,8 @@ class _Rows:
             examined, size = examined + count, size + part_bytes
             if count < len(part) or part_bytes > bytes_left:
                 break
-        self.following = keys[examined] if examined < len(keys) else None
+        if examined < len(keys):
+            self.following = resume_at(keys[-1 - examined if self._reverse else examined], self._reverse)
         self.count += examined
         self.stored_bytes += size
         self.size += sum(map(len, self.keys[first:])) if self._keys_only else size
@@ -166,7 +192,7 @@ class _Rows:
     def _replace(self, key: bytes, record: Stored) -> int:
         """Make ``record`` the version of ``key`` in this batch; return the bytes that it takes there."""
         keys, values = self.keys, self.values
-        first = last = bisect_left(keys, key)
+        first = last = self._index_of(key)
         if first < len(keys) and keys[first] == key:
             self.size -= len(key) + len(values[first])
             last += 1
@@ -181,7 +207,11 @@ class _Rows:
         return len(key) + len(value)
 
     def _end_before(self, key: bytes) -> None:
-        count = bisect_left(self.keys, key)
+        count = self._index_of(key)
         self.size -= sum(map(len, self.keys[count:])) + sum(map(len, self.values[count:]))
         del self.keys[count:], self.values[count:], self.numbers[NUMBERS_BYTES * count :]
-        self.following = key
+        self.following = resume_at(key, self._reverse)
+
+    def _index_of(self, key: bytes) -> int:
+        """Return how many keys of the batch come before ``key`` in the order of the scan."""
+        return bisect_left(self.keys, True, key=key.__ge__) if self._reverse else bisect_left(self.keys, key)

@@ -104,10 +104,12 @@ class Span:
     def is_too_large(self) -> bool:
         return len(self.keys or ()) > 2 * SPAN_KEYS or self.merged_to > 2 * SPAN_RANGES
 
-    def tombstones_after(self, revision: int, start: bytes, end: bytes) -> Iterator[DeadRange]:
+    def tombstones_after(
+        self, revision: int, start: bytes, end: bytes, reverse: bool = False
+    ) -> Iterator[DeadRange]:
         """Yield its ranges that may hold a tombstone from ``start`` up to ``end`` after ``revision``."""
         ranges = dead_ranges.overlapping(self.tombstones, start, end) if self.deleted_at > revision else []
-        return (dead for dead in ranges if dead[2] > revision)
+        return (dead for dead in (reversed(ranges) if reverse else ranges) if dead[2] > revision)
 
     def update(self, rows: Sequence[Row]) -> int:
         """Note the current records of some of its keys; return the change of ``size``. For a listed span,

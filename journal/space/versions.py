@@ -29,7 +29,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from heapq import merge
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from journal.errors import RecordDamaged
@@ -54,7 +54,7 @@ from journal.space.record import (
     value_of,
 )
 from journal.space.record import Superseded as Superseded
-from journal.space.spans import LAST_SENTINEL
+from journal.space.spans import LAST_SENTINEL, SPAN_KEYS
 from journal.space.unstored import DeferredWrites, UnsettledSlot
 from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
@@ -246,6 +246,17 @@ class Versions:
         ``outdated_keys``, and for the keys of ``unstored.records``."""
         return self._reader.iterate(CURRENT + start, CURRENT + end if end else LAST_SENTINEL)
 
+    def stored_backwards(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Like ``stored``, in descending order.
+
+        A backward iterator runs on to the record before the last one that it yields, over any number of
+        deletion markers. So the range's first record is read forwards, and stops that iterator.
+        """
+        for first in self.stored(start, end):
+            stop = CURRENT + end if end else LAST_SENTINEL
+            return chain(self._reader.iterate(first[0] + b"\0", stop, reverse=True), [first])
+        return iter(())
+
     def outdated_keys(self, start: bytes, end: bytes) -> set[bytes]:
         """Return the keys of the range that unflushed slots have changed."""
         return {key for slot in self._unflushed for key in slot.keys_in(start, end)}
@@ -275,6 +286,12 @@ class Versions:
             first = last
         if done < len(listed):
             yield listed[done:], {}
+
+    def copied_backwards(self, listed: list[bytes]) -> Iterator[tuple[list[bytes], dict[bytes, Stored]]]:
+        """Like ``copied``, but yield the ascending, ``listed`` keys in descending order."""
+        for stop in range(len(listed), 0, -SPAN_KEYS):  # so that little is decoded ahead of a byte limit
+            for part, copied in reversed(list(self.copied(listed[max(0, stop - SPAN_KEYS) : stop]))):
+                yield part[::-1], copied
 
     def is_cheaper_to_iterate(self, listed: list[bytes]) -> bool:
         """Return whether an iterator would read the sorted, ``listed`` keys faster than lookups."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from google.protobuf.message import Message
 
 from journal.connection import Consistency, GetReply, Level, ScanReply, TailMessage
-from journal.errors import OfferInvalid
+from journal.errors import OfferInvalid, Unavailable
 from journal.model.heartbeats import Heartbeat
 from journal.offers import Verdict, unpack_verdicts
 from journal.pages import Page
@@ -106,6 +106,7 @@ class Requests(ABC):
         consistency: Consistency,
         limit_keys: int,
         limit_bytes: int = 0,
+        reverse: bool = False,
     ) -> ScanReply:
         request = pb.ScanRequest(
             range=pb.Range(start=start, end=end),
@@ -115,6 +116,7 @@ class Requests(ABC):
             limit_keys=limit_keys,
             limit_bytes=limit_bytes,
             columns=True,
+            reverse=reverse,
         )
         page = Page()
         try:
@@ -122,6 +124,8 @@ class Requests(ABC):
         except UnknownMethod:  # a node of an earlier release
             last = await self._call(methods.SCAN, request)
             page.extend(page_of(last))
+        if reverse and not last.reverse:
+            raise Unavailable(f"{self.endpoint} runs a release that cannot scan backwards: upgrade that node")
         return ScanReply(Revision(last.revision), page, last.next if last.HasField("next") else None)
 
     def tail(

@@ -65,12 +65,13 @@ class _Scan:
 
     def __init__(self, edge: Edge, request: pb.ScanRequest, pick_revision: Callable[[], Revision]) -> None:
         limits = edge.node.config.limits
-        self._edge, self._end, self._pick_revision = edge, request.range.end, pick_revision
+        self._edge, self._pick_revision = edge, pick_revision
+        self._start, self._end, self._reverse = request.range.start, request.range.end, request.reverse
         self._keys_left = min(request.limit_keys or limits.scan_keys_max, limits.scan_keys_max)
         self._bytes_left = min(request.limit_bytes or limits.scan_bytes_max, limits.scan_bytes_max)
         self.revision: Revision | None = None
         """The first part picks it, so that queueing for that part risks no compaction."""
-        self.position: bytes | None = request.range.start
+        self.position: bytes | None = self._end if self._reverse else self._start
         self.is_done = False
 
     def read(self) -> Page:
@@ -79,8 +80,9 @@ class _Scan:
         if self.revision is None:
             self.revision = self._pick_revision()
         step = min(self._keys_left, _SCAN_STEP_KEYS)
+        start, end = (self._start, self.position) if self._reverse else (self.position, self._end)
         page, self.position = self._edge.node.space.page(
-            self.position, self._end, self.revision, step, self._bytes_left
+            start, end, self.revision, step, self._bytes_left, reverse=self._reverse
         )
         self._keys_left -= len(page)
         self._bytes_left -= page.size()
@@ -167,7 +169,9 @@ class Service:
 
     def _scan_reply(self, request: pb.ScanRequest, scan: _Scan, page: Page) -> pb.ScanReply:
         """Return a page in the form that ``request`` asks for."""
-        reply = pb.ScanReply(revision=scan.revision, next=scan.position, history=self._node.history)
+        reply = pb.ScanReply(
+            revision=scan.revision, next=scan.position, history=self._node.history, reverse=request.reverse
+        )
         if request.columns:
             reply.columns = page.pack(keys_only=request.keys_only)
         else:

@@ -214,6 +214,7 @@ class SimConnection:
         consistency: Consistency,
         limit_keys: int,
         limit_bytes: int = 0,
+        reverse: bool = False,
     ) -> ScanReply:
         return await self.ask(
             lambda: self._local.scan(
@@ -223,6 +224,7 @@ class SimConnection:
                 consistency=consistency,
                 limit_keys=limit_keys,
                 limit_bytes=limit_bytes,
+                reverse=reverse,
             )
         )
 

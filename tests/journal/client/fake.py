@@ -53,6 +53,7 @@ from journal.offers import (
 from journal.pages import Page
 from journal.paxos.changes import MemberChange
 from journal.snapshots.serve import SnapshotPart
+from journal.space.range_set import resume_at
 from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
 from journal.versions import Record
@@ -420,9 +421,10 @@ class FakeConnection:
         consistency: Consistency,
         limit_keys: int,
         limit_bytes: int = 0,
+        reverse: bool = False,
     ) -> ScanReply:
         revision = await self._barrier(at, consistency)
-        found = self._node.journal.scan(start, end, revision)
+        found = self._node.journal.scan(start, end, revision)[:: -1 if reverse else 1]
         limit = min(limit_keys, self._node.limits.scan_keys_max)
         bytes_max = self._node.limits.scan_bytes_max
         page, bytes_left = Page(), min(limit_bytes or bytes_max, bytes_max)
@@ -430,7 +432,8 @@ class FakeConnection:
             page.append(key, record)
             if (bytes_left := bytes_left - len(key) - len(record.value)) <= 0:
                 break
-        return ScanReply(revision, page, found[len(page)][0] if len(found) > len(page) else None)
+        next_key = resume_at(found[len(page)][0], reverse) if len(found) > len(page) else None
+        return ScanReply(revision, page, next_key)
 
     @asynccontextmanager
     async def tail(

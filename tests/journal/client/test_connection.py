@@ -175,6 +175,20 @@ async def test_scan_continues_at_the_first_pages_revision_on_another_node(
         assert all(key >= end for key, _record in nothing.items)
 
 
+async def test_reverse_scan_descends_and_continues_with_the_next_key_as_its_end(
+    kind: str, clock: object, real: LocalCluster
+) -> None:
+    async with world(kind, real) as w:
+        await w.submit(*[w.put(b"%02d" % i, b"x") for i in range(10)])
+        keys, end, at = [], w.prefix + b"09", None
+        while end is not None:
+            at, page, end = await w.follower.scan(
+                w.prefix, end, at=at, consistency=LINEARIZABLE, limit_keys=4, reverse=True
+            )
+            keys.append([int(key.removeprefix(w.prefix)) for key, _record in page])
+        assert keys == [[8, 7, 6, 5], [4, 3, 2, 1], [0]]
+
+
 async def test_tail_delivers_contiguous_revisions_filtered_by_prefix(
     kind: str, clock: object, real: LocalCluster
 ) -> None:

@@ -56,6 +56,15 @@ def scanned(space: Space, start: bytes, end: bytes, at: int | None = None, limit
     return keys
 
 
+def scanned_backwards(space: Space, start: bytes, end: bytes, at: int, limit: int) -> list[bytes]:
+    keys: list[bytes] = []
+    position: bytes | None = end
+    while position is not None:
+        page, position = space.page(start, position, at, limit, 1 << 20, reverse=True)
+        keys += [key for key, _record in page]
+    return keys
+
+
 def index_keys(storage: MemoryStorage) -> list[bytes]:
     return [key for key, _raw in storage.iterate(b"", None) if is_of_index(key)]
 
@@ -210,6 +219,7 @@ class Story:
         space, (start, end), at = self.world.space, self.some_range(), self.some_revision()
         expected = sorted(key for key in self.history[at] if start <= key and (not end or key < end))
         assert scanned(space, start, end, at, self.rng.choice((1, 3, 100))) == expected
+        assert scanned_backwards(space, start, end, at, 1 + at % 3 * 2) == expected[::-1]
         assert space.scan(start, end, at, 100, 1 << 20) == self.unindexed.space.scan(
             start, end, at, 100, 1 << 20
         )

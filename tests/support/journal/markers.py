@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 
 from sortedcontainers import SortedSet
 
@@ -36,7 +37,7 @@ class CountingStorage(MemoryStorage):
     ) -> Iterator[tuple[bytes, bytes]]:
         self.reads += 1
         if reverse:
-            return super().iterate(start, stop, reverse=True)
+            return self._counted_backwards(start, stop)
         return self._counted(super().iterate(start, None), start, stop)
 
     def _counted(
@@ -51,3 +52,21 @@ class CountingStorage(MemoryStorage):
             yield key, value
             position = key
         self.markers_passed += len(self._markers) - index_of(position)
+
+    def _counted_backwards(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        """Count as plyvel works: it seeks the first record from ``stop`` on and steps back from there, and it
+        moves to the previous record before it yields one."""
+        index_of, records = self._markers.bisect_left, super().iterate(b"", stop, reverse=True)
+        sought = next(super().iterate(stop, None), None) if stop else None
+        position = index_of(sought[0]) if sought else len(self._markers)
+        self.markers_passed += position - index_of(stop) if stop else 0
+        pending = None
+        for record in chain(records, [(b"", b"")]):
+            self.markers_passed += position - index_of(record[0])
+            position = index_of(record[0])
+            if pending is not None:
+                self.reads += 1
+                yield pending
+            if record[0] < start:
+                return
+            pending = record

@@ -230,6 +230,8 @@ FORBIDDEN: list[tuple[Method, Message]] = [
     (methods.GET, pb.GetRequest(keys=[b"cluster/prod/alive/a1", b"cluster/prod/alive/a2"])),
     (methods.SCAN, pb.ScanRequest(range=pb.Range(start=b"cluster/prod/task/a1/"))),
     (methods.SCAN_IN_PARTS, pb.ScanRequest()),
+    (methods.SCAN, pb.ScanRequest(range=pb.Range(end=b"cluster/prod/task/a10"), reverse=True)),
+    (methods.SCAN_IN_PARTS, pb.ScanRequest(range=pb.Range(start=b"cluster/prod/task/a1/"), reverse=True)),
     (methods.TAIL, pb.TailRequest()),
     (methods.TAIL, pb.TailRequest(prefixes=[b"cluster/prod/task/a1"])),
     (methods.OUTCOME, pb.OutcomeRequest(client=OTHER_AGENT.new_client(Random(1)), sequence=1)),

@@ -160,6 +160,35 @@ async def test_scan_page_in_columnar_format_equals_the_page_of_protobuf_records(
 
 
 @guest
+async def test_reverse_scan_pages_from_the_end_of_its_range_at_one_revision() -> None:
+    async with served() as here:
+        for key in (b"a", b"k1", b"k2", b"k3", b"l"):
+            await here.put(key, key)
+        scan = partial(here.connection.scan, b"k", consistency=LOCAL, limit_keys=2, reverse=True)
+        first = await scan(b"l", at=None)
+        await here.put(b"k1", b"later")
+        second = await scan(first.next_key, at=first.revision)
+        assert list(first.items.pairs()) == [(b"k3", b"k3"), (b"k2", b"k2")]
+        assert (list(second.items.pairs()), second.next_key) == ([(b"k1", b"k1")], None)
+
+
+@builtin_in_ci
+@guest
+async def test_reverse_page_is_the_same_in_parts_in_records_and_in_columns() -> None:
+    async with served() as here:
+        offers = [Offer(mutations=(Put(b"%04d" % number, b"value"),)) for number in range(2500)]
+        await here.connection.submit(batch(*offers))
+        request = pb.ScanRequest(range=pb.Range(start=b"0100"), limit_keys=2300, reverse=True)
+        whole = await here.call(methods.SCAN, request)
+        assert [record.key for record in whole.records] == [b"%04d" % key for key in range(2499, 199, -1)]
+        parts = await here.call_stream(methods.SCAN_IN_PARTS, request)
+        assert [(part.next, part.reverse) for part in parts] == [(b"0499\0", True), (b"0199\0", True)]
+        assert typed_items(parts) == typed_items([whole]) and whole.next == parts[-1].next
+        request.columns = True
+        assert Page.unpack((await here.call(methods.SCAN, request)).columns) == typed_items([whole])
+
+
+@guest
 async def test_parts_of_a_scan_concatenate_to_the_whole_page() -> None:
     async with served() as here:
         offers = [Offer(mutations=(Put(b"%04d" % number, b"value"),)) for number in range(2500)]
@@ -205,12 +234,12 @@ async def test_streamed_scan_stays_at_one_revision_despite_writes_between_its_pa
         space, plain = here.node.space, here.node.space.page
         steps = 0
 
-        def page(*asked: Any) -> Any:
+        def page(*asked: Any, **options: Any) -> Any:
             nonlocal steps
             steps += 1
             if steps == 2:
                 space.revision = Revision(space.revision + 1)  # simulate a commit between two parts
-            return plain(*asked)
+            return plain(*asked, **options)
 
         monkeypatch.setattr(space, "page", page)
         parts = await bridge.host().run(ask)
@@ -227,11 +256,11 @@ async def test_scan_fails_if_its_revision_is_compacted_between_parts(
         space, plain = here.node.space, here.node.space.page
         asked_for = []
 
-        def page(*asked: Any) -> Any:
+        def page(*asked: Any, **options: Any) -> Any:
             asked_for.append(asked[0])
             if len(asked_for) == 2:
                 space.compacted = Revision(6)
-            return plain(*asked)
+            return plain(*asked, **options)
 
         monkeypatch.setattr(space, "page", page)
         with pytest.raises(RevisionCompacted):
@@ -256,11 +285,11 @@ async def test_an_offer_that_comes_during_a_scan_waits_for_one_part_only(
             if len(at_part) < 3:
                 asyncio.get_running_loop().call_soon(come_round)
 
-        def page(*asked: Any) -> Any:
+        def page(*asked: Any, **options: Any) -> Any:
             if not at_part:
                 asyncio.get_running_loop().call_soon(come_round)
             at_part.append(rounds)
-            return plain(*asked)
+            return plain(*asked, **options)
 
         monkeypatch.setattr(space, "page", page)
         await here.call_stream(methods.SCAN_IN_PARTS, pb.ScanRequest(range=pb.Range()))
@@ -301,9 +330,9 @@ async def test_scan_reads_no_part_ahead_of_the_one_being_sent(monkeypatch: pytes
         space, plain = here.node.space, here.node.space.page
         asked_for: list[bytes] = []
 
-        def page(*asked: Any) -> Any:
+        def page(*asked: Any, **options: Any) -> Any:
             asked_for.append(asked[0])
-            return plain(*asked)
+            return plain(*asked, **options)
 
         monkeypatch.setattr(space, "page", page)
 
@@ -332,10 +361,10 @@ async def test_scan_error_waits_for_the_part_being_sent(
         await six_keys_in_three_parts(here, monkeypatch)
         plain = here.node.space.page
 
-        def page(*asked: Any) -> Any:
+        def page(*asked: Any, **options: Any) -> Any:
             if asked[0]:
                 raise RecordDamaged(b"kk2", "a test")
-            return plain(*asked)
+            return plain(*asked, **options)
 
         monkeypatch.setattr(here.node.space, "page", page)
 
@@ -354,14 +383,14 @@ async def test_scan_error_waits_for_the_part_being_sent(
 
 @guest
 async def test_client_falls_back_to_scan_if_the_node_lacks_scan_in_parts() -> None:
-    """Such a node is of an earlier release, and lacks the columnar page format too."""
+    """Such a node is of an earlier release, and lacks the columnar page format and reverse scans too."""
     async with served() as here:
         await here.put(b"a", b"1")
         await here.put(b"b", b"2")
 
         async def scan(data: bytes, _context: Any) -> bytes:
             asked = pb.ScanRequest.FromString(data)
-            asked.columns = False
+            asked.columns = asked.reverse = False
             reply: bytes = (await here.call_here(methods.SCAN, asked)).SerializeToString()
             return reply
 
@@ -389,6 +418,8 @@ async def test_client_falls_back_to_scan_if_the_node_lacks_scan_in_parts() -> No
                 (b"a", b"1", 1),
                 (b"b", b"2", 2),
             ]
+            with pytest.raises(Unavailable, match=f"127.0.0.1:{port} .* cannot scan backwards: upgrade"):
+                await old.scan(b"", b"", at=None, consistency=LOCAL, limit_keys=100, reverse=True)
         finally:
             await bridge.host().run(server.stop, None)
 
