@@ -20,6 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
+from journal.client.caller import Signal
 from journal.client.facade import Awaiting, Facade, ReplicaFacade, TailFacade
 from journal.client.journal import DEFAULT, Timeout
 from journal.client.portal import Block, Inbox, Portal, Settings
@@ -46,20 +47,29 @@ def _in_this_loop(function: Callable[..., object]) -> Callable[..., None]:
 
 
 def _resolve(future: asyncio.Future[None]) -> None:
-    if not future.cancelled():
+    if not future.done():
         future.set_result(None)
+
+
+async def _wait_at_most(future: asyncio.Future[None], timeout_s: float) -> None:
+    timer = future.get_loop().call_later(timeout_s, _resolve, future)
+    try:
+        await future
+    finally:
+        timer.cancel()
 
 
 class _AsyncioPortal(Portal):
     _latest_loop: tuple[asyncio.AbstractEventLoop, Inbox] | None = None
     """The event loop of the last call, and the inbox through which its tasks are woken."""
 
-    def signal(self) -> tuple[Callable[[], object], Callable[[], Awaitable[object]]]:
+    def signal(self, timeout_s: float | None = None) -> Signal:
         loop, latest = asyncio.get_running_loop(), self._latest_loop
         if latest is None or latest[0] is not loop:
             latest = self._latest_loop = loop, Inbox(loop.call_soon_threadsafe)
         woken = loop.create_future()
-        return partial(latest[1].post, partial(_resolve, woken)), lambda: woken
+        wake = partial(latest[1].post, partial(_resolve, woken))
+        return wake, (lambda: woken) if timeout_s is None else partial(_wait_at_most, woken, timeout_s)
 
     def caller(self) -> object:
         return asyncio.current_task()
@@ -120,10 +130,11 @@ class AsyncJournal(Facade, Awaiting):
         function: Callable[[Transaction], Awaitable[T]],
         *,
         label: str = "",
+        replica: AsyncReplica | None = None,
         timeout_s: Timeout = DEFAULT,
     ) -> T:
         """Like ``Journal.transact``; ``function`` runs in the calling task, possibly several times."""
-        return await self._transact(function, label, timeout_s)
+        return await self._transact(function, function, label, replica, timeout_s)
 
     def scan_pages(
         self,
@@ -133,9 +144,12 @@ class AsyncJournal(Facade, Awaiting):
         at: int | None = None,
         consistency: Consistency = LINEARIZABLE,
         limit: int | None = None,
+        reverse: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> AsyncIterator[ScanReply]:
-        return self._pages(start, end, at=at, consistency=consistency, limit=limit, timeout_s=timeout_s)
+        return self._pages(
+            start, end, at=at, consistency=consistency, limit=limit, reverse=reverse, timeout_s=timeout_s
+        )
 
     async def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> AsyncGenerator[SnapshotPart]:
         after, part = self._snapshot(timeout_s), None
@@ -150,6 +164,7 @@ class AsyncJournal(Facade, Awaiting):
         *,
         keys: Sequence[bytes] = (),
         snapshot: Literal[False] = False,
+        previous: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> AbstractAsyncContextManager[AsyncTail[TailMessage]]: ...
 
@@ -161,6 +176,7 @@ class AsyncJournal(Facade, Awaiting):
         *,
         keys: Sequence[bytes] = (),
         snapshot: Literal[True],
+        previous: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> AbstractAsyncContextManager[AsyncTail[TailMessage | SnapshotPage]]: ...
 
@@ -172,9 +188,10 @@ class AsyncJournal(Facade, Awaiting):
         *,
         keys: Sequence[bytes] = (),
         snapshot: bool = False,
+        previous: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> AsyncIterator[AsyncTail[Any]]:
-        options = {"keys": keys, "snapshot": snapshot, "timeout_s": timeout_s}
+        options = {"keys": keys, "snapshot": snapshot, "previous": previous, "timeout_s": timeout_s}
         async with self.hold(Journal.tail, after, prefixes, **options) as tail:
             yield AsyncTail(tail, self._portal)
 

@@ -16,12 +16,14 @@ it. An interrupt (Ctrl-C) cancels the underlying call.
 
 from __future__ import annotations
 
+import inspect
 import threading
-from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
+from journal.client.caller import Signal
 from journal.client.facade import Blocking, Facade, ReplicaFacade, TailFacade, finish
 from journal.client.journal import DEFAULT, Timeout
 from journal.client.portal import CLOSE_TIMEOUT_S as CLOSE_TIMEOUT_S
@@ -39,12 +41,12 @@ T = TypeVar("T")  # released programs may import it
 
 
 class _BlockingPortal(Portal):
-    def signal(self) -> tuple[Callable[[], object], Callable[[], Awaitable[object]]]:
+    def signal(self, timeout_s: float | None = None) -> Signal:
         lock = threading.Lock()
         lock.acquire()
 
         async def wait() -> None:
-            lock.acquire()
+            lock.acquire(timeout=-1 if timeout_s is None else timeout_s)
 
         return lock.release, wait
 
@@ -94,14 +96,24 @@ class SyncJournal(Facade, Blocking):
             finish(block.leave(None))
 
     def transact[T](
-        self, function: Callable[[SyncTransaction], T], *, label: str = "", timeout_s: Timeout = DEFAULT
+        self,
+        function: Callable[[SyncTransaction], T],
+        *,
+        label: str = "",
+        replica: SyncReplica | None = None,
+        timeout_s: Timeout = DEFAULT,
     ) -> T:
         """Like ``Journal.transact``; ``function`` runs in the calling thread, possibly several times."""
 
         async def run(transaction: Transaction) -> T:
-            return function(SyncTransaction(transaction))
+            value = function(SyncTransaction(transaction))
+            if inspect.isasyncgen(value) or (
+                inspect.isgenerator(value) and inspect.isgeneratorfunction(function)
+            ):
+                raise TypeError("transact expected a plain function, got a generator function")
+            return value
 
-        return finish(self._transact(run, label, timeout_s))
+        return finish(self._transact(run, function, label, replica, timeout_s))
 
     def scan_pages(
         self,
@@ -111,9 +123,12 @@ class SyncJournal(Facade, Blocking):
         at: int | None = None,
         consistency: Consistency = LINEARIZABLE,
         limit: int | None = None,
+        reverse: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> Iterator[ScanReply]:
-        pages = self._pages(start, end, at=at, consistency=consistency, limit=limit, timeout_s=timeout_s)
+        pages = self._pages(
+            start, end, at=at, consistency=consistency, limit=limit, reverse=reverse, timeout_s=timeout_s
+        )
 
         def next_page() -> ScanReply | None:
             with suppress(StopAsyncIteration):
@@ -135,10 +150,11 @@ class SyncJournal(Facade, Blocking):
         *,
         keys: Sequence[bytes] = (),
         snapshot: bool = False,
+        previous: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> Iterator[SyncTail]:
         """Stream the commits after revision ``after``. Iterate over the ``SyncTail``, or call ``next``."""
-        options = {"keys": keys, "snapshot": snapshot, "timeout_s": timeout_s}
+        options = {"keys": keys, "snapshot": snapshot, "previous": previous, "timeout_s": timeout_s}
         with self.hold(Journal.tail, after, prefixes, **options) as tail:
             yield SyncTail(tail, self._portal)
 
@@ -203,14 +219,19 @@ class SyncTransaction:
     def get(self, key: bytes) -> bytes | None:
         return finish(self._transaction.get(key))
 
+    def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        return finish(self._transaction.get_many(keys))
+
     def record(self, key: bytes) -> Record | None:
         return finish(self._transaction.record(key))
 
-    def scan(self, start: bytes, end: bytes, limit: int | None = None) -> list[tuple[bytes, bytes]]:
-        return finish(self._transaction.scan(start, end, limit))
+    def scan(
+        self, start: bytes, end: bytes, limit: int | None = None, *, reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        return finish(self._transaction.scan(start, end, limit, reverse=reverse))
 
-    def put(self, key: bytes, value: bytes, *, lease: int = 0) -> None:
-        self._transaction.put(key, value, lease=lease)
+    def put(self, key: bytes, value: bytes, *, lease: int = 0, ttl_s: float | None = None) -> None:
+        self._transaction.put(key, value, lease=lease, ttl_s=ttl_s)
 
     def delete(self, key: bytes) -> None:
         self._transaction.delete(key)

@@ -3,13 +3,16 @@
 * ``journal``: the public API. ``config``: settings. ``errors``: exceptions that only a client raises.
 * ``submitter``, ``pending``, ``send_window``: batch offers and retry them by id, for exactly-once commits.
 * ``router``: leader discovery, failover, retry pacing, and the highest revision seen.
-* ``reads``, ``get_batching``, ``tails``, ``leases``, ``transactions``: the implementation of each.
+* ``reads``, ``get_batching``, ``tails``, ``leases``: the implementation of each. ``expiry``: TTLs.
+* ``transactions``: one run of a transaction. ``transacting``: its reruns. ``turns``: their order.
+* ``fences``: the conditions that a lock adds to the writes in its block.
 * ``quiet``: the low-traffic mode of agents. ``spare``: a second connection for late keep-alives.
 * ``replica``: a live local copy of part of the key space. ``snapshots``: downloads all of it, for a backup.
 * ``members``: member discovery and membership changes. ``leader``: other leader-only requests.
 * ``background``: tasks that last as long as a tail, a replica or a lease.
 * ``reachability``, ``cert_renewal``: outage logging and certificate renewal, for long-running processes.
 * ``portal``, ``facade``: the client in a thread, and its methods, for ``journal.aio`` and ``journal.sync``.
+  ``caller``: what transactions need of either side.
 * ``run``: ``trio.run`` with gRPC in the same thread.
 
 Nothing here imports grpc: nodes are reached through ``journal.connection``.

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from journal.errors import JournalError
 
 if TYPE_CHECKING:
+    from journal.client.transactions import Transaction
     from journal.offers import Rejected, Verdict
 
 
@@ -33,12 +34,23 @@ class OfferRejected(JournalError):
 class OfferUnknown(JournalError):
     """The offer was submitted, but no verdict arrived: it may have been committed, or may still be.
 
-    The client stops trying to commit it, and finds out its outcome: ``Journal.outcome(error.id)`` waits.
+    The client stops trying to commit it, and finds out its outcome: ``Journal.resolve(error)`` waits.
     """
+
+    _settlement: object = None
+    """Keeps the outcome in its client for as long as this error exists."""
+    _run: tuple[Transaction, Any] | None = None
+    """The run of ``transact`` that made the offer, and its function's result."""
 
     def __init__(self, offer_id: OfferId, why: str) -> None:
         super().__init__(f"the outcome of offer {offer_id} is unknown, and it may still be committed: {why}")
         self.id = offer_id
+
+    def __reduce__(self) -> tuple[object, ...]:
+        *create, _state = super().__reduce__()
+        return *create, {
+            name: value for name, value in vars(self).items() if name not in ("_settlement", "_run")
+        }
 
 
 class OffersUnresolved(JournalError):

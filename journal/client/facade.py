@@ -19,11 +19,12 @@ from journal.client.journal import Journal, Timeout
 from journal.client.portal import Portal
 from journal.client.reads import Pages, Reads
 from journal.client.tails import Tail
-from journal.client.transactions import Transaction, transact
+from journal.client.transacting import resolve
+from journal.client.transactions import Transaction
 from journal.types import Revision
 
 if TYPE_CHECKING:
-    from journal.client import SnapshotPage
+    from journal.client import OfferUnknown, SnapshotPage
     from journal.client.replica import Listener, Replica
     from journal.client.router import Counters
     from journal.commits import Commit
@@ -96,7 +97,7 @@ def _offering[**P, T](
     function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]],
     implementation: Callable[..., Coroutine[Any, Any, T]] | None = None,
 ) -> Method[P, T]:
-    """Like ``_remote``, for a method that only calls ``offer``. It runs here, on the portal's ``offer``."""
+    """Like ``_remote``, for a method that runs on the caller's side, with the portal as its ``self``."""
     run: Callable[..., Coroutine[Any, Any, T]] = implementation or function
 
     @wraps(function)
@@ -104,6 +105,12 @@ def _offering[**P, T](
         return await run(self._portal, *args, **kwargs)
 
     return blocking_or_async(method)
+
+
+async def _resolve(portal: Portal, unknown: OfferUnknown, *, timeout_s: Timeout = None) -> Any:
+    return await resolve(
+        unknown, lambda offer: portal.call(methodcaller("outcome", offer, timeout_s=timeout_s))
+    )
 
 
 class Facade:
@@ -117,6 +124,7 @@ class Facade:
     put = _offering(Journal.put)
     delete = _offering(Journal.delete)
     outcome = _remote(Journal.outcome)
+    resolve = _offering(Journal.resolve, _resolve)
     get = _remote(Journal.get)
     get_many = _remote(Journal.get_many)
     scan = _remote(Journal.scan)
@@ -163,12 +171,23 @@ class Facade:
     # client's thread. So a result that arrives after the caller was cancelled changes no state.
 
     def _transact(
-        self, function: Callable[[Transaction], Awaitable[T]], label: str, timeout_s: Timeout
+        self,
+        function: Callable[[Transaction], Awaitable[T]],
+        original: object,
+        label: str,
+        replica: ReplicaFacade | None,
+        timeout_s: Timeout,
     ) -> Coroutine[Any, Any, T]:
-        portal, journal = self._portal, self._portal.thread.journal
-        offer, sleep = portal.offer, partial(portal.run, portal.thread, trio.sleep)
-        reads = cast("Reads", _RemoteReads(portal))
-        return transact(journal._router, reads, offer, function, label, journal._timeout(timeout_s), sleep)
+        thread = self._portal.thread
+        thread.check_usable()
+        return thread.journal._transact(
+            self._portal,
+            function,
+            original=original,
+            label=label,
+            replica=replica._replica if isinstance(replica, ReplicaFacade) else replica,
+            timeout_s=thread.journal._timeout(timeout_s),
+        )
 
     def _pages(self, start: bytes, end: bytes, *, timeout_s: Timeout, **terms: Any) -> Pages:
         reads = cast("Reads", _RemoteReads(self._portal))
@@ -265,8 +284,10 @@ class ReplicaFacade:
     def get(self, key: bytes) -> Record | None:
         return self._read(lambda: self._replica.get(key))
 
-    def scan(self, start: bytes = b"", end: bytes = b"") -> list[tuple[bytes, Record]]:
-        return self._read(lambda: list(self._replica.scan(start, end)))
+    def scan(
+        self, start: bytes = b"", end: bytes = b"", *, reverse: bool = False
+    ) -> list[tuple[bytes, Record]]:
+        return self._read(lambda: list(self._replica.scan(start, end, reverse=reverse)))
 
     def __len__(self) -> int:
         return self._read(self._replica.__len__)

@@ -1,9 +1,10 @@
-"""Batching of concurrent single-key gets.
+"""Batching of concurrent gets, those of transactions included.
 
-Up to ``CALLS_INFLIGHT_MAX`` requests are in flight; gets that arrive meanwhile queue for the next one
-(natural batching: a lone get never waits). A request is sent after every get in it has started, so each
-result is as fresh as an unbatched one. There is no background task: the caller that finishes a request wakes
-the first waiter, which sends the other waiters' keys along with its own.
+Gets with the same revision, consistency and timeout share requests. Up to ``CALLS_INFLIGHT_MAX`` are in
+flight; gets that arrive meanwhile queue for the next one (natural batching: a lone get never waits). A
+request is sent after every get in it has started, so each result is as fresh as an unbatched one.
+
+A queued get needs neither a task nor a timer: the requests ahead of it time out before it does.
 """
 
 from __future__ import annotations
@@ -11,117 +12,170 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
-from dataclasses import field
 
 import trio
 
-from journal.connection import LINEARIZABLE, LOCAL, Consistency, GetReply
-from journal.errors import Unavailable
-from journal.util.lazy import dataclass
-from journal.versions import Record
+from journal.connection import Consistency, GetReply
 
 CALLS_INFLIGHT_MAX = 4
-"""Requests in flight per consistency level."""
+"""Requests in flight for one kind of get."""
 CALL_KEYS_MAX = 128
+"""Keys in a shared request. A get with more has a request of its own."""
 
 GetMany = Callable[[Sequence[bytes], int | None, Consistency, float | None], Awaitable[GetReply]]
+Terms = tuple[int | None, Consistency, float | None]
+"""What the gets of one request have in common: revision, consistency and timeout."""
+Result = GetReply | Exception | None
+"""None: the shared request failed, and the caller must repeat its get with ``GetBatcher.alone``."""
 
 
-@dataclass(slots=True, eq=False)
-class _QueuedGet:
-    """A get that waits to be batched. Its task is woken for one of three reasons: it has its result
-    (``is_answered``), it must send the next batch (``sends_batch``), or its batch failed (neither flag)."""
+class QueuedGet:
+    """A get that waits for a shared request."""
 
-    key: bytes
-    deadline: float
-    woken: trio.Event = field(default_factory=trio.Event)
-    record: Record | None = None
-    is_answered: bool = False
-    sends_batch: bool = False
+    __slots__ = ("deadline", "done", "keys", "request", "terms")
+
+    def __init__(self, keys: Sequence[bytes], terms: Terms, done: Callable[[Result], object]) -> None:
+        self.keys = keys
+        self.terms = terms
+        self.done: Callable[[Result], object] | None = done  # None: answered or cancelled
+        self.deadline = math.inf
+        self.request: _Request | None = None
+
+    def answer(self, result: Result) -> None:
+        done, self.done, self.request = self.done, None, None
+        if done is not None:
+            done(result)
+
+    def cancel(self) -> None:
+        """Drop the get. Its request is cancelled if no other get waits for it."""
+        request, self.done, self.request = self.request, None, None
+        if request is not None:
+            request.waiting -= 1
+            if not request.waiting:
+                request.scope.cancel()
 
 
-@dataclass(slots=True)
-class _GetQueue:
-    """The gets of one consistency level that wait to be sent, and the number of requests in flight."""
+class _Request:
+    __slots__ = ("scope", "waiting")
 
-    calls: int = 0
-    waiting: deque[_QueuedGet] = field(default_factory=deque)
+    def __init__(self, waiting: int) -> None:
+        self.scope = trio.CancelScope()
+        self.waiting = waiting
 
-    def wake_next_sender(self) -> None:
-        """After a request has finished, wake the first waiting get, if any, to send the next batch."""
-        if self.waiting:
-            first = self.waiting.popleft()
-            first.sends_batch = True
-            first.woken.set()
-        else:
-            self.calls -= 1
+
+class _Queue:
+    """The unsent gets of one kind, and the number of requests in flight or about to be."""
+
+    __slots__ = ("calls", "gets", "has_sender")
+
+    def __init__(self) -> None:
+        self.gets: deque[QueuedGet] = deque()
+        self.calls = 0
+        self.has_sender = False  # a task has been started, and has yet to take its gets
+
+    def take(self) -> list[QueuedGet]:
+        """Remove and return the gets of the next request."""
+        batch: list[QueuedGet] = []
+        keys, gets = 0, self.gets
+        while gets and (not batch or keys + len(gets[0].keys) <= CALL_KEYS_MAX):
+            get = gets.popleft()
+            if get.done is not None:
+                batch.append(get)
+                keys += len(get.keys)
+        return batch
 
 
 class GetBatcher:
-    """Combines concurrent single-key gets into ``get_many`` calls."""
+    """Combines concurrent gets into ``get_many`` calls, which run in ``nursery``."""
 
-    def __init__(self, get_many: GetMany) -> None:
+    def __init__(self, get_many: GetMany, nursery: trio.Nursery) -> None:
         self._get_many = get_many
-        self._queues = {LINEARIZABLE: _GetQueue(), LOCAL: _GetQueue()}
+        self._nursery = nursery
+        self._now = trio.lowlevel.current_clock().current_time
+        self._queues: dict[Terms, _Queue] = {}
 
-    async def get(self, key: bytes, consistency: Consistency, timeout_s: float | None) -> Record | None:
-        """Return the record of ``key``, or None. Raises the same errors as ``Reads.get_many``."""
-        queue = self._queues.get(consistency)
-        if queue is None:
-            return await self._get_unbatched(key, consistency, timeout_s)
-        deadline = math.inf if timeout_s is None else trio.current_time() + timeout_s
-        request = _QueuedGet(key, deadline)
-        if queue.calls < CALLS_INFLIGHT_MAX:
+    async def get(
+        self, keys: Sequence[bytes], at: int | None, consistency: Consistency, timeout_s: float | None
+    ) -> GetReply:
+        """Return the records of ``keys``. Raises the same errors as ``Reads.get_many``."""
+        terms = at, consistency, timeout_s
+        if terms not in self._queues:  # nothing to share a request with: save the switches between tasks
+            queue = self._queues[terms] = _Queue()
             queue.calls += 1
-            await self._send_batch(queue, request, consistency)
-        elif await self._wait(queue, request):
-            await self._send_batch(queue, request, consistency)
-        if not request.is_answered:  # the batch failed: retry alone, so that any error is about this key
-            return await self._get_unbatched(key, consistency, _time_left(deadline))
-        return request.record
+            try:
+                return await self._get_many(keys, *terms)
+            finally:
+                self._end_call(terms, queue)
+        answered, results = trio.Event(), list[Result]()
 
-    async def _wait(self, queue: _GetQueue, request: _QueuedGet) -> bool:
-        """Queue a get until it is woken or times out; return whether it must send the next batch."""
-        queue.waiting.append(request)
+        def done(result: Result) -> None:
+            results.append(result)
+            answered.set()
+
+        get = QueuedGet(keys, terms, done)
+        self.add(get)
         try:
-            with trio.move_on_at(request.deadline):
-                await request.woken.wait()
-        except trio.Cancelled:
-            if request.sends_batch:  # woken and cancelled at the same time
-                queue.wake_next_sender()
-            raise
+            await answered.wait()
         finally:
-            if not request.woken.is_set():
-                with suppress(ValueError):  # already taken into another caller's batch
-                    queue.waiting.remove(request)
-        if not request.woken.is_set():
-            raise Unavailable("no node answered in time: earlier reads used up the timeout")
-        return request.sends_batch
+            get.cancel()
+        if isinstance(results[0], Exception):
+            raise results[0]
+        return results[0] or await self.alone(get)
 
-    async def _send_batch(self, queue: _GetQueue, own: _QueuedGet, consistency: Consistency) -> None:
-        """Send one request for ``own`` and the waiting gets, and store their results. A failure is raised
-        only if ``own`` was alone in the batch; otherwise all are left without a result."""
-        others = [queue.waiting.popleft() for _ in range(min(len(queue.waiting), CALL_KEYS_MAX - 1))]
-        batch = [own, *others]
+    def add(self, get: QueuedGet) -> None:
+        """Queue a get for the scheduler's next round."""
+        terms = get.terms
+        if terms[2] is not None:
+            get.deadline = self._now() + terms[2]
+        queue = self._queues.get(terms) or self._queues.setdefault(terms, _Queue())
+        queue.gets.append(get)
+        self._start_sender(terms, queue)
+
+    async def alone(self, get: QueuedGet) -> GetReply:
+        """Repeat a get in a request of its own, so that any error is about its keys."""
+        return await self._get_many(get.keys, *get.terms[:2], self._time_left(get))
+
+    def _start_sender(self, terms: Terms, queue: _Queue) -> None:
+        if not queue.gets or queue.has_sender or queue.calls >= CALLS_INFLIGHT_MAX:
+            return
+        if self._nursery.cancel_scope.cancel_called:  # the client is closed
+            while queue.gets:
+                queue.gets.popleft().answer(None)
+            return
+        queue.calls += 1
+        queue.has_sender = True
+        self._nursery.start_soon(self._send, terms, queue)
+
+    def _end_call(self, terms: Terms, queue: _Queue) -> None:
+        queue.calls -= 1
+        self._start_sender(terms, queue)
+        if not queue.calls:
+            del self._queues[terms]
+
+    async def _send(self, terms: Terms, queue: _Queue) -> None:
+        """Send one request for the queue's first gets, and answer them."""
+        queue.has_sender = False
+        batch = queue.take()
+        self._start_sender(terms, queue)
+        request = _Request(len(batch))
+        for get in batch:
+            get.request = request
         try:
-            keys = [request.key for request in batch]
-            reply = await self._get_many(keys, None, consistency, _time_left(own.deadline))
-            for request, record in zip(batch, reply.records, strict=True):
-                request.record, request.is_answered = record, True
-        except Exception:  # even TypeError: the key that is not bytes may be another caller's
-            if not others:
-                raise
+            if batch:
+                with request.scope:
+                    keys = list({key: None for get in batch for key in get.keys})
+                    reply = await self._get_many(keys, *terms[:2], self._time_left(batch[0]))
+                    records = dict(zip(keys, reply.records, strict=True))
+                    for get in batch:
+                        get.answer(GetReply(reply.revision, [records[key] for key in get.keys]))
+        except Exception as error:  # even TypeError: the key that is not bytes may be another caller's
+            for get in batch:
+                if len(batch) == 1 or get.deadline <= self._now():
+                    get.answer(error)
         finally:
-            for request in others:
-                request.woken.set()
-            queue.wake_next_sender()
+            for get in batch:
+                get.answer(None)
+            self._end_call(terms, queue)
 
-    async def _get_unbatched(
-        self, key: bytes, consistency: Consistency, timeout_s: float | None
-    ) -> Record | None:
-        return (await self._get_many([key], None, consistency, timeout_s)).records[0]
-
-
-def _time_left(deadline: float) -> float | None:
-    return None if deadline == math.inf else max(0.0, deadline - trio.current_time())
+    def _time_left(self, get: QueuedGet) -> float | None:
+        return None if get.deadline == math.inf else max(0.0, get.deadline - self._now())

@@ -15,16 +15,20 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, overload
 
 import trio
 
 from journal.client.background import Background
+from journal.client.caller import TrioCaller
 from journal.client.config import ClientConfig
 from journal.client.errors import OfferId, OfferRejected, OfferUnknown
+from journal.client.expiry import Expiry, check_ttl
+from journal.client.fences import FENCES, fences_of, offer_fenced, unfenced, with_fences
 from journal.client.leader import call_leader
 from journal.client.leases import CANCELLING_LEASES, Lease, grant
 from journal.client.leases import GRANT_ATTEMPTS_MAX as GRANT_ATTEMPTS_MAX
@@ -33,7 +37,9 @@ from journal.client.reads import PAGE_KEYS_MAX, Pages, Reads
 from journal.client.router import Counters, Router
 from journal.client.submitter import Submitter
 from journal.client.tails import SnapshotPage, Tail
-from journal.client.transactions import Transaction, transact
+from journal.client.transacting import Transactor, resolve
+from journal.client.transactions import Transaction
+from journal.client.turns import Turns
 from journal.client.vault import call_node_with_keys
 from journal.connection import (
     LINEARIZABLE,
@@ -96,8 +102,11 @@ class Journal:
         self._pin = pin or Pin()
         self._router, self.fleet = router, router.fleet
         self._nursery = nursery
-        self._reads = Reads(router)
+        self._reads = Reads(router, nursery)
         self._submitter = Submitter(router)
+        self._transact = Transactor(router).transact
+        self._turns = Turns()
+        self._expiry = Expiry()
 
     @property
     def credentials(self) -> Credentials | None:
@@ -118,7 +127,10 @@ class Journal:
         that it may be committed; ``Unavailable`` or ``Overloaded`` if it was not submitted and never
         will be; ``OfferInvalid`` if it is malformed, or exceeds ``offer_operations_max`` or
         ``offer_bytes_max``. If the caller is cancelled, the offer may still be committed.
+        Inside a lock's block, raises ``LeaseLost`` if the lock is no longer held.
         """
+        if FENCES.get():
+            return revision_of(await offer_fenced(self, offer, self._timeout(timeout_s)))
         return revision_of(await self._submitter.offer(offer, self._timeout(timeout_s)))
 
     async def offer_many(self, offers: Sequence[Offer], *, timeout_s: Timeout = DEFAULT) -> list[Verdict]:
@@ -126,8 +138,10 @@ class Journal:
 
         They are submitted in order, and in the absence of failures decided in order; if an offer must follow
         another, wait for that one's verdict first. Raises ``OffersUnresolved``, which holds each outcome, if
-        some have no verdict.
+        some have no verdict. Inside the block of a lock that is lost, each is rejected (``EXPECT``).
         """
+        if fences := fences_of(self):
+            offers = [with_fences(offer, fences) for offer in offers]
         return await self._submitter.offer_many(offers, self._timeout(timeout_s))
 
     async def put(
@@ -136,11 +150,24 @@ class Journal:
         value: bytes,
         *,
         lease: int = 0,
+        ttl_s: float | None = None,
         label: str = "",
         timeout_s: Timeout = DEFAULT,
     ) -> Revision:
-        """Set ``key`` unconditionally. Raises the same errors as ``offer``."""
-        return await self.offer(Offer((Put(key, value, lease),), label=label), timeout_s=timeout_s)
+        """Set ``key`` unconditionally. Raises the same errors as ``offer``.
+
+        The key is deleted when ``lease`` ends, or after ``ttl_s`` (at least 0.5), unless it is put again. A
+        TTL counts from this call, may last 2 % longer, and starts again if the leader changes. It is kept by
+        a lease that other keys share: do not renew or revoke that. ``timeout_s`` applies to its grant, too.
+        """
+        offer = Offer((Put(key, value, lease),), label=label)
+        if ttl_s is None:
+            return await self.offer(offer, timeout_s=timeout_s)
+        check_ttl(ttl_s, lease)
+        return await self._offer_expiring(offer, {0: ttl_s}, timeout_s)
+
+    async def _offer_expiring(self, offer: Offer, ttls: Mapping[int, float], timeout_s: Timeout) -> Revision:
+        return await self._expiry.offer(self, offer, ttls, self._timeout(timeout_s))
 
     async def delete(self, key: bytes, *, label: str = "", timeout_s: Timeout = DEFAULT) -> Revision:
         """Delete ``key`` unconditionally. Raises the same errors as ``offer``."""
@@ -177,11 +204,21 @@ class Journal:
 
         return await self._router.anywhere(call, timeout)
 
+    async def resolve(self, unknown: OfferUnknown, *, timeout_s: Timeout = None) -> Any:
+        """Wait for the verdict of the offer that raised ``unknown``. If it was committed, return the result
+        of ``transact``'s function, or for any other call the revision.
+
+        Raises ``Unavailable`` if it never commits, so that the call may be repeated; ``OfferRejected`` as the
+        call would have; and ``unknown`` again after ``timeout_s``, or if the outcome cannot be known.
+        """
+        return await resolve(unknown, partial(self.outcome, timeout_s=timeout_s))
+
     async def transact[T](
         self,
         function: Callable[[Transaction], Awaitable[T]],
         *,
         label: str = "",
+        replica: Replica | None = None,
         timeout_s: Timeout = DEFAULT,
     ) -> T:
         """Run ``function`` as an optimistic transaction: commit its writes, or rerun it if its reads changed.
@@ -190,9 +227,15 @@ class Journal:
         Raises ``OfferRejected`` if it still conflicts after ``conflict_attempts_max`` runs, or if its
         writes are rejected (a value out of bounds, a missing key); other errors are those of ``offer``.
         ``timeout_s`` applies to each read and to the commit separately.
+
+        The outcome is strictly serializable, whether it is a commit, a result without writes, or an
+        exception. Every run sees values that existed together, but a run that is then repeated may have seen
+        stale ones, so the function must have no side effects. A client's transactions that update the same
+        keys take turns. With a ``replica`` of this client, the first run reads from that, with no round trip.
         """
-        return await transact(
-            self._router, self._reads, self.offer, function, label, self._timeout(timeout_s)
+        timeout = self._timeout(timeout_s)
+        return await self._transact(
+            TrioCaller(self), function, original=function, label=label, replica=replica, timeout_s=timeout
         )
 
     # -- reads --------------------------------------------------------------------------
@@ -228,14 +271,16 @@ class Journal:
         at: int | None = None,
         consistency: Consistency = LINEARIZABLE,
         limit: int | None = None,
+        reverse: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> ScanReply:
         """Return the records with start <= key < end (``end=b""``: no upper bound), sorted, at one revision.
 
-        With a ``limit``, continue from ``next_key`` (with ``at=reply.revision``). For a prefix, use
-        ``scan(*prefix_range(b"prefix"))``. Raises the same errors as ``get``. ``timeout_s`` is per page.
+        With a ``limit``, continue from ``next_key`` (with ``at=reply.revision``). With ``reverse``, the keys
+        descend, and ``next_key`` is the next ``end``. For a prefix, use ``scan(*prefix_range(b"prefix"))``,
+        from ``journal.offers``. Raises the same errors as ``get``. ``timeout_s`` is per page.
         """
-        return await self._reads.scan(start, end, at, consistency, limit, self._timeout(timeout_s))
+        return await self._reads.scan(start, end, at, consistency, limit, self._timeout(timeout_s), reverse)
 
     async def scan_page(
         self,
@@ -245,11 +290,12 @@ class Journal:
         at: int | None = None,
         consistency: Consistency = LINEARIZABLE,
         limit_keys: int = PAGE_KEYS_MAX,
+        reverse: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> ScanReply:
-        """Return one page of a scan, with at most ``limit_keys`` keys; the next starts at ``next_key``."""
+        """Return one page of a scan, with at most ``limit_keys`` keys; continue from ``next_key``."""
         timeout = self._timeout(timeout_s)
-        return await self._reads.page(start, end, at, consistency, limit_keys, timeout)
+        return await self._reads.page(start, end, at, consistency, limit_keys, timeout, None, reverse)
 
     def scan_pages(
         self,
@@ -259,10 +305,11 @@ class Journal:
         at: int | None = None,
         consistency: Consistency = LINEARIZABLE,
         limit: int | None = None,
+        reverse: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> Pages:
         """Iterate page by page, at one revision, over a range that may be too large for memory."""
-        return self._reads.pages(start, end, at, consistency, limit, self._timeout(timeout_s))
+        return self._reads.pages(start, end, at, consistency, limit, self._timeout(timeout_s), reverse)
 
     async def revision(
         self, *, consistency: Consistency = LINEARIZABLE, timeout_s: Timeout = DEFAULT
@@ -299,6 +346,7 @@ class Journal:
         *,
         keys: Sequence[bytes] = (),
         snapshot: Literal[False] = False,
+        previous: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> AbstractAsyncContextManager[Tail[TailMessage]]: ...
 
@@ -310,6 +358,7 @@ class Journal:
         *,
         keys: Sequence[bytes] = (),
         snapshot: Literal[True],
+        previous: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> AbstractAsyncContextManager[Tail[TailMessage | SnapshotPage]]: ...
 
@@ -320,6 +369,7 @@ class Journal:
         *,
         keys: Sequence[bytes] = (),
         snapshot: bool = False,
+        previous: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> AbstractAsyncContextManager[Tail[Any]]:
         """Stream the commits from revision ``after + 1`` on (None: from now on), like a watch in etcd.
@@ -327,7 +377,8 @@ class Journal:
         Covers all keys, or only those under ``prefixes`` and the individual ``keys``. With ``snapshot``,
         it delivers the current state first (if ``after`` is None), and again whenever the needed history
         has been compacted. The tail survives node failures. If ``after`` is None, ``timeout_s`` limits
-        the initial read of the current revision.
+        the initial read of the current revision. With ``previous``, each change also has ``.previous``:
+        the key's value before that commit, or None.
 
         .. code-block:: python
 
@@ -335,7 +386,7 @@ class Journal:
                 async for message in tail:
                     for commit in message.commits: ...
         """
-        return self._tail(after, prefixes, keys, snapshot, timeout_s)
+        return self._tail(after, prefixes, keys, snapshot, previous, timeout_s)
 
     @asynccontextmanager
     async def _tail(
@@ -344,9 +395,10 @@ class Journal:
         prefixes: Sequence[bytes],
         keys: Sequence[bytes],
         snapshot: bool,
+        previous: bool,
         timeout_s: Timeout,
     ) -> AsyncIterator[Tail[Any]]:
-        tail: Tail[Any] = Tail(self._router, self._reads, after, prefixes, snapshot, keys)
+        tail: Tail[Any] = Tail(self._router, self._reads, after, prefixes, snapshot, keys, previous)
         await tail.prepare(self._timeout(timeout_s))
         with Background(self._nursery) as start_soon:
             start_soon(tail.run)
@@ -388,7 +440,8 @@ class Journal:
         body is cancelled then, and ``LeaseLost`` raised. ``revoke=False`` keeps the bound keys until the
         lease expires (a program that restarts soon may want that).
         """
-        lease = await grant(self._router, self._nursery, self.offer, ttl_s, self._timeout(timeout_s))
+        with unfenced():
+            lease = await grant(self._router, self._nursery, self.offer, ttl_s, self._timeout(timeout_s))
         with Background(self._nursery) as start_soon:
             start_soon(lease.keep, cancel_on_loss)
             if cancel_on_loss:
@@ -415,7 +468,7 @@ class Journal:
 
     async def _revoke(self, lease: Lease) -> None:
         """Try to revoke a lease. If that fails, it expires after its TTL."""
-        with trio.CancelScope(shield=True):
+        with trio.CancelScope(shield=True), unfenced():
             try:
                 await self.offer(Offer((LeaseRevoke(lease.id),)), timeout_s=CLOSE_TIMEOUT_S)
             except JournalError, OfferRejected, OfferUnknown:
@@ -547,11 +600,9 @@ class Journal:
         return self._router.counters
 
     def _timeout(self, timeout_s: Timeout) -> float | None:
-        return (
-            self.fleet.scaled_ttl_s(self._router.config.timeout_s)
-            if isinstance(timeout_s, _Default)
-            else timeout_s
-        )
+        if isinstance(timeout_s, _Default):
+            return self.fleet.scaled_ttl_s(self._router.config.timeout_s)
+        return timeout_s
 
 
 class connect(AbstractAsyncContextManager[Journal]):

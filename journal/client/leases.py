@@ -202,6 +202,15 @@ class Lease:
         self._keep_alive_scope.cancel()
 
 
+def checked_ttl_ms(ttl_s: float) -> int:
+    """Return a lease's TTL in milliseconds. Raises ``InvalidRequest``."""
+    if not (math.isfinite(ttl_s) and LEASE_TTL_MS_MIN <= round(ttl_s * 1000) <= LEASE_TTL_MS_MAX):
+        raise InvalidRequest(
+            "ttl_s", f"{ttl_s:g} is not within {LEASE_TTL_MS_MIN / 1000:g} to {LEASE_TTL_MS_MAX / 1000:g}"
+        )
+    return round(ttl_s * 1000)
+
+
 async def grant(
     router: Router,
     nursery: trio.Nursery,
@@ -210,11 +219,7 @@ async def grant(
     timeout_s: float | None,
 ) -> Lease:
     """Grant a new lease through ``Journal.offer``, sending keep-alives while the verdict is pending."""
-    ttl_ms = round(ttl_s * 1000)
-    if not LEASE_TTL_MS_MIN <= ttl_ms <= LEASE_TTL_MS_MAX:
-        raise InvalidRequest(
-            "ttl_s", f"{ttl_s:g} is not within {LEASE_TTL_MS_MIN / 1000:g} to {LEASE_TTL_MS_MAX / 1000:g}"
-        )
+    ttl_ms = checked_ttl_ms(ttl_s)
     for attempt in range(GRANT_ATTEMPTS_MAX):
         lease = Lease(router, router.new_lease(), ttl_s, nursery)
         sent_at = trio.current_time()

@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import trio
+
 from journal.client.router import LeaderAttempt
 from journal.errors import JournalError
+from journal.offers import Verdict
 from journal.types import Revision
 
 
@@ -41,6 +44,17 @@ class Pending:
         self.done = True
         self.packed = b""
         self.waiter = self.message = None
+
+
+class Settlement:
+    """The outcome of an offer whose caller timed out or was cancelled."""
+
+    __slots__ = ("__weakref__", "ended", "is_known", "verdict")
+
+    def __init__(self) -> None:
+        self.ended = trio.Event()  # the outcome is known, or the client is closed
+        self.is_known = False
+        self.verdict: Verdict | None = None  # None: it never commits
 
 
 class Message:

@@ -5,8 +5,8 @@ suspends the task. For ``journal.sync`` it blocks the thread, so those coroutine
 completion in one step.
 
 **Cost.** A call is one hand-over to the client's thread and one back, and concurrent calls share them
-(``Inbox``). It runs there as a task, except for an offer: the hand-over sends that, and its response wakes
-the caller.
+(``Inbox``). It runs there as a task, except for an offer and a transaction's get: the hand-over queues
+those, and their response wakes the caller.
 
 **Forks.** A child inherits its parent's objects, but not the thread. It never uses them, because it shares
 their sockets with the parent. A portal starts a new client at its first call in the child, and exiting a
@@ -18,11 +18,12 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 import threading
 import weakref
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -31,11 +32,15 @@ from typing import TYPE_CHECKING, Any, TypedDict
 import outcome
 import trio
 
+from journal.client.caller import Signal
 from journal.client.errors import LeaseLost
+from journal.client.fences import FENCES, LIFTED, Fence, add_fence, remove_fence
+from journal.client.get_batching import QueuedGet, Result, Terms
 from journal.client.journal import DEFAULT, Journal, Timeout, connect, revision_of
 from journal.client.leases import CANCELLING_LEASES, Lease
 from journal.client.pending import Waiter
-from journal.connection import Connector, NotSent
+from journal.client.turns import Turns
+from journal.connection import Connector, Consistency, GetReply, NotSent
 from journal.errors import InvalidRequest, JournalError
 from journal.offers import Offer, Verdict
 from journal.util.endpoints import parse_endpoints
@@ -124,6 +129,11 @@ class ClientThread:
 
     def __init__(self, endpoints: Sequence[str] | str, settings: Settings, seen: int = 0) -> None:
         """Start the thread and open the client. Raises the same errors as ``connect``."""
+        if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_anything_patched():
+            raise RuntimeError(
+                "the journal's client cannot run after gevent's monkey patching, because it needs a real"
+                " thread and real sockets: use threads or asyncio instead (gunicorn: --worker-class gthread)"
+            )
         if settings.get("connector") is None:
             from journal.rpc.client.connector import new_connector
 
@@ -135,6 +145,7 @@ class ClientThread:
         self.journal: Journal
         self.nursery: trio.Nursery
         self.blocks: set[Block[Any]] = set()
+        self.turns = Turns()
         self.is_stopped = False
         self._inbox: Inbox
         self._error: BaseException | None = None
@@ -267,8 +278,12 @@ class Portal(ABC):
         weakref.finalize(self, _stop_all, threads.values()).atexit = False
 
     @abstractmethod
-    def signal(self) -> tuple[Callable[[], object], Callable[[], Awaitable[object]]]:
-        """Return ``(wake, wait)``: ``wait()`` returns once ``wake()`` has been called, from any thread."""
+    def signal(self, timeout_s: float | None = None) -> Signal:
+        """Like ``Caller.signal``. Any thread may call ``wake``, once."""
+
+    @property
+    def turns(self) -> Turns:
+        return self.thread.turns
 
     def caller(self) -> object:
         """Return the current asyncio task, if any, to tell the task in a ``with`` block from its children."""
@@ -316,12 +331,32 @@ class Portal(ABC):
     async def offer(self, offer: Offer, *, timeout_s: Timeout = DEFAULT) -> Revision:
         """Like ``call(Journal.offer, ...)``, but without a task in the client's thread."""
         thread = self.thread
-        call = _OfferCall(thread.journal, offer, timeout_s, self._around(thread))
-        return revision_of(await self._hand_over(thread, call))
+        around = self._around(thread)
+        if FENCES.get():
+            return await self.call(Journal.offer, offer, timeout_s=timeout_s)
+        return revision_of(
+            await self._hand_over(thread, _OfferCall(thread.journal, offer, timeout_s, around))
+        )
 
-    def _around(self, thread: ClientThread) -> list[Block[Any]]:
+    async def _offer_expiring(self, offer: Offer, ttls: Mapping[int, float], timeout_s: Timeout) -> Revision:
+        return await self.call(Journal._offer_expiring, offer, ttls, timeout_s)
+
+    async def get(
+        self, keys: Sequence[bytes], at: int | None, consistency: Consistency, timeout_s: float | None
+    ) -> GetReply:
+        """Like ``GetBatcher.get``, but without a task in the client's thread."""
+        thread = self.thread
+        call = _GetCall(thread.journal, keys, (at, consistency, timeout_s), self._around(thread))
+        reply = await self._hand_over(thread, call)
+        return reply or await self.run(thread, thread.journal._reads.batcher.alone, call.get)
+
+    def _around(self, thread: ClientThread) -> Sequence[Block[Any]]:
+        """Return the blocks whose loss interrupts the caller's calls."""
         thread.check_usable()
-        return [block for block in _entered.get() if block.thread is thread and block.encloses_caller(self)]
+        if not (blocks := _entered.get()):
+            return ()
+        _forget_ended_blocks()
+        return [block for block in blocks if block.thread is thread and block.encloses_caller(self)]
 
     async def _hand_over[T](self, thread: ClientThread, call: _Call[T]) -> T:
         if thread.is_current:
@@ -435,8 +470,43 @@ class _OfferCall(_Call[Verdict | JournalError]):
             self._end(outcome.Error(self._interruption()))
 
 
+class _GetCall(_Call[GetReply | None]):
+    """A get that shares its request with others. None as its result means that it must be repeated alone."""
+
+    def __init__(
+        self, journal: Journal, keys: Sequence[bytes], terms: Terms, around: Sequence[Block[Any]]
+    ) -> None:
+        super().__init__(around)
+        self._batcher = journal._reads.batcher
+        self.get = QueuedGet(keys, terms, self._answer)
+
+    def _begin(self) -> None:
+        try:
+            self._batcher.add(self.get)
+        except Exception as error:  # such as a timeout that is not a number
+            self.get.answer(error)
+
+    def _answer(self, result: Result) -> None:
+        self._end(outcome.Error(result) if isinstance(result, Exception) else outcome.Value(result))
+
+    def cancel(self) -> None:
+        if self.get.done is not None:
+            self.get.cancel()
+            self._end(outcome.Error(self._interruption()))
+
+
 _entered: ContextVar[tuple[Block[Any], ...]] = ContextVar("journal.client.portal", default=())
 """The ``with`` blocks around the caller that hold a lease, and are cancelled if it is lost."""
+
+
+def _forget_ended_blocks() -> None:
+    """Remove the ended blocks from the caller's context. A task that one of them started stays fenced."""
+    blocks = _entered.get()
+    if ended := [block for block in blocks if block._is_over]:
+        _entered.set(tuple([block for block in blocks if block not in ended]))
+        for block in ended:
+            if block._is_left_elsewhere and block._is_entered_by_caller():
+                block._remove_fences()
 
 
 class Block[T]:
@@ -455,6 +525,10 @@ class Block[T]:
         self._portal = portal
         self._manager = manager
         self._caller = portal.caller()
+        self._caller_thread = threading.current_thread()
+        self._fences: list[Fence] = []
+        self._is_left_elsewhere = False
+        """True if the block has ended, and the context that entered it may still have its fences."""
         self._on_loss: Callable[[], object] = lambda: None
         self._is_interrupted = False
         self._is_over = False
@@ -469,7 +543,15 @@ class Block[T]:
         self._error: BaseException | None = None
 
     def encloses_caller(self, portal: Portal) -> bool:
-        return not self._is_over and self._caller is portal.caller()
+        is_lifted = any(fence in LIFTED.get() for fence in self._fences)
+        return not self._is_over and not is_lifted and self._caller is portal.caller()
+
+    def _is_entered_by_caller(self) -> bool:
+        return self._caller_thread is threading.current_thread() and self._caller is self._portal.caller()
+
+    def _remove_fences(self) -> None:
+        for fence in self._fences:
+            remove_fence(fence)
 
     async def enter(self, on_loss: Callable[[], object] = lambda: None) -> T:
         """Enter the context manager. If a lease is lost, the client's thread calls ``on_loss``."""
@@ -488,13 +570,18 @@ class Block[T]:
         if self._is_interrupted:  # the lease was lost before the block began
             await self.leave(None)
         if self.leases:
-            _entered.set((*(block for block in _entered.get() if not block._is_over), self))
+            _forget_ended_blocks()
+            _entered.set((*_entered.get(), self))
+        for fence in self._fences:
+            add_fence(fence)
         return self._value
 
     async def leave(self, error: BaseException | None) -> bool:
         """Exit the context manager with the block's exception, if any; return whether it was suppressed."""
+        self._is_left_elsewhere = self not in _entered.get() or not self._is_entered_by_caller()
         self._is_over = True
-        _entered.set(tuple([block for block in _entered.get() if not block._is_over]))
+        self._remove_fences()
+        _forget_ended_blocks()
         if self.thread.is_inherited:
             return False
         self._body_error = error
@@ -511,7 +598,7 @@ class Block[T]:
 
     def abandon(self) -> None:
         """Exit the context manager as if the ``with`` block were cancelled, and do not wait for that."""
-        self._is_over = True
+        self._is_over = self._is_left_elsewhere = True
         self.thread.soon(self._scope.cancel)
         self.thread.soon(self.body_wait_scope.cancel)
 
@@ -534,9 +621,11 @@ class Block[T]:
 
     async def _hold_open(self) -> None:
         CANCELLING_LEASES.set(self.leases)
+        outer_fences = FENCES.get()
         try:
             with self._scope:
                 async with self._manager(self.thread.journal) as self._value:
+                    self._fences = [fence for fence in FENCES.get() if fence not in outer_fences]
                     self._entered.set()
                     await self._await_block()
                 self._is_suppressed = self._body_error is not None

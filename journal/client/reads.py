@@ -27,6 +27,7 @@ from journal.connection import (
     at_least,
 )
 from journal.errors import InvalidRequest, ProtocolViolation, RevisionInFuture
+from journal.pages import Page
 from journal.types import Revision
 from journal.versions import Record
 
@@ -36,6 +37,16 @@ PAGE_GROWTH_MAX = 8
 PAGE_S = 1.0
 PAGE_SIZE_VALID_S = 10.0
 """A scan begins with the page size that the client's earlier scans reached, if they did this recently."""
+
+AT_LEADER = Consistency(Level.AT_LEAST)
+"""The consistency of a transaction's reads: no older than anything that the client has seen, without a read
+barrier, and from the leader if it is known. There a read is least likely to be stale, or to have to wait."""
+
+
+def check_limit(limit: int | None) -> None:
+    """Raise ``InvalidRequest`` unless ``limit`` is a scan's number of keys, or None."""
+    if limit is not None and (not isinstance(limit, int) or limit < 0):
+        raise InvalidRequest("limit", f"expected a number of keys or None, got {limit!r}")
 
 
 class PageSize:
@@ -57,18 +68,17 @@ class PageSize:
 class Reads:
     """A client's gets and scans, with failover between nodes and a check for stale responses."""
 
-    def __init__(self, router: Router) -> None:
+    def __init__(self, router: Router, nursery: trio.Nursery) -> None:
         self._router = router
-        self._get_batcher = GetBatcher(self.get_many)
+        # By name, because a test may wrap the method to record it.
+        self.batcher = GetBatcher(lambda *terms: self.get_many(*terms), nursery)
         self._page_bytes, self._page_bytes_until = PAGE_BYTES_MIN, -math.inf
 
     async def get(
         self, key: bytes, at: int | None, consistency: Consistency, timeout_s: float | None
     ) -> Record | None:
         """Return the record of ``key``. The request may be batched with other gets."""
-        if at is not None:
-            return (await self.get_many([key], at, consistency, timeout_s)).records[0]
-        return await self._get_batcher.get(key, self._level(None, consistency), timeout_s)
+        return (await self.batcher.get([key], at, self._level(None, consistency), timeout_s)).records[0]
 
     async def get_many(
         self, keys: Sequence[bytes], at: int | None, consistency: Consistency, timeout_s: float | None
@@ -91,7 +101,7 @@ class Reads:
                 )
             return reply
 
-        return await self._anywhere(call, timeout_s, level)
+        return await self._anywhere(call, timeout_s, level, consistency is AT_LEADER)
 
     async def page(
         self,
@@ -102,8 +112,14 @@ class Reads:
         limit_keys: int,
         timeout_s: float | None,
         size: PageSize | None = None,
+        reverse: bool = False,
     ) -> ScanReply:
         """Return one page of a range. Without ``size``, the node decides how many bytes it holds."""
+        if not isinstance(limit_keys, int) or limit_keys < 1:
+            raise InvalidRequest("limit_keys", f"expected at least 1, got {limit_keys!r}")
+        direction = (
+            {"reverse": True} if reverse else {}
+        )  # a third-party ``Connection`` may lack the parameter
         revision = None if at is None else Revision(at)
         level = self._level(revision, consistency)
         minimum = self._minimum_revision(level)
@@ -120,6 +136,7 @@ class Reads:
                     consistency=required,
                     limit_keys=limit_keys,
                     limit_bytes=limit_bytes,
+                    **direction,
                 )
             except BaseException:
                 self._page_bytes = PAGE_BYTES_MIN  # and so does the next scan
@@ -139,13 +156,17 @@ class Reads:
             self._check_revision(connection, reply.revision, revision, minimum)
             return reply
 
-        return await self._anywhere(call, timeout_s, level)
+        return await self._anywhere(call, timeout_s, level, consistency is AT_LEADER)
 
     async def _anywhere[T](
-        self, call: Callable[[Connection], Awaitable[T]], timeout_s: float | None, level: Consistency
+        self,
+        call: Callable[[Connection], Awaitable[T]],
+        timeout_s: float | None,
+        level: Consistency,
+        at_leader: bool,
     ) -> T:
         is_linearizable = level.level is Level.LINEARIZABLE
-        reply = await self._router.anywhere(call, timeout_s, leader_first=is_linearizable)
+        reply = await self._router.anywhere(call, timeout_s, leader_first=is_linearizable or at_leader)
         if is_linearizable:
             self._router.counters.answered()
         return reply
@@ -163,8 +184,9 @@ class Reads:
         consistency: Consistency,
         limit: int | None,
         timeout_s: float | None,
+        reverse: bool = False,
     ) -> Pages:
-        return Pages(self, start, end, at, consistency, limit, timeout_s)
+        return Pages(self, start, end, at, consistency, limit, timeout_s, reverse)
 
     async def scan(
         self,
@@ -174,10 +196,11 @@ class Reads:
         consistency: Consistency,
         limit: int | None,
         timeout_s: float | None,
+        reverse: bool = False,
     ) -> ScanReply:
         """Return a whole range, or its first ``limit`` keys, as one page."""
         merged: ScanReply | None = None
-        async for page in self.pages(start, end, at, consistency, limit, timeout_s):
+        async for page in self.pages(start, end, at, consistency, limit, timeout_s, reverse):
             if merged is not None:
                 merged.items.extend(page.items)
                 page = page._replace(items=merged.items)
@@ -200,7 +223,7 @@ class Reads:
             why = f"expected LINEARIZABLE, LOCAL or at_least(revision) of journal.client, not {consistency!r}"
             raise InvalidRequest("consistency", why)
         if at is None:
-            return consistency
+            return at_least(self._router.seen) if consistency is AT_LEADER else consistency
         return at_least(at) if at <= self._router.seen else LINEARIZABLE
 
     def _minimum_revision(self, consistency: Consistency) -> Revision:
@@ -247,10 +270,12 @@ class Pages:
         consistency: Consistency,
         limit: int | None,
         timeout_s: float | None,
+        reverse: bool = False,
     ) -> None:
+        check_limit(limit)
         self._reads = reads
-        self._position: bytes | None = start
-        self._end = end
+        self._rest: tuple[bytes, bytes] | None = start, end
+        self._reverse = reverse
         self._at = at
         self._consistency = consistency
         self._left = sys.maxsize if limit is None else limit
@@ -261,19 +286,30 @@ class Pages:
         return self
 
     async def __anext__(self) -> ScanReply:
-        position = self._position
-        if position is None:
-            raise StopAsyncIteration
-        limit_keys = min(self._left, PAGE_KEYS_MAX)
-        self._size = self._size or await self._reads.first_page_size()
-        page = await self._reads.page(
-            position, self._end, self._at, self._consistency, limit_keys, self._timeout_s, self._size
-        )
-        if page.next_key is not None and (page.next_key <= position or not page.items):
-            raise ProtocolViolation(f"a scan makes no progress: its next page starts at {page.next_key!r}")
+        while (rest := self._rest) is not None:
+            limit_keys = max(1, min(self._left, PAGE_KEYS_MAX))
+            self._size = self._size or await self._reads.first_page_size()
+            page = await self._reads.page(
+                *rest, self._at, self._consistency, limit_keys, self._timeout_s, self._size, self._reverse
+            )
+            if self._rest is rest:  # otherwise a concurrent call has returned this page
+                return self._advance(page, *rest)
+        raise StopAsyncIteration
+
+    def _advance(self, page: ScanReply, start: bytes, end: bytes) -> ScanReply:
+        following = page.next_key
+        if following is not None:
+            is_stuck = (not following or b"" < end <= following) if self._reverse else following <= start
+            if is_stuck or not page.items:
+                raise ProtocolViolation(f"a scan makes no progress: its next page is at {following!r}")
+        if page.items and not self._left:  # a limit of 0, which a node would take for no limit
+            page = ScanReply(page.revision, Page(), end if self._reverse else start)
         self._left -= len(page.items)
         self._at = page.revision
-        self._position = page.next_key if self._left > 0 else None
+        if following is None or self._left <= 0:
+            self._rest = None
+        else:
+            self._rest = (start, following) if self._reverse else (following, end)
         return page
 
 

@@ -62,12 +62,14 @@ class Replica:
             raise InvalidRequest("key", f"must be bytes, not {type(key).__name__}")
         return record
 
-    def scan(self, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[bytes, Record]]:
-        """Yield (key, record) for start <= key < end, in order. Do not await while iterating. Raises
-        ``WrongCluster`` if another cluster has replaced the client's."""
+    def scan(
+        self, start: bytes = b"", end: bytes = b"", *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, Record]]:
+        """Yield (key, record) for start <= key < end, in order or in ``reverse``. Do not await while
+        iterating. Raises ``WrongCluster`` if another cluster has replaced the client's."""
         if self._replaced is not None:
             raise self._replaced
-        for key in self._records.irange(start, end or None, inclusive=(True, False)):
+        for key in self._records.irange(start, end or None, inclusive=(True, False), reverse=reverse):
             yield key, self._records[key]
 
     def __len__(self) -> int:

@@ -37,15 +37,16 @@ from __future__ import annotations
 import logging
 import math
 import re
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from weakref import WeakValueDictionary
 
 import trio
 
 from journal.client.background import OrderedCalls
 from journal.client.errors import OfferId, OffersUnresolved, OfferUnknown
-from journal.client.pending import Flight, Message, Pending, Waiter
+from journal.client.pending import Flight, Message, Pending, Settlement, Waiter
 from journal.client.router import AttemptTimeout, LeaderAttempt, Router
 from journal.client.send_window import SendWindow
 from journal.connection import LINEARIZABLE, LOCAL, Connection, NotSent, at_least
@@ -84,7 +85,7 @@ PROBE_OFFERS_MAX = 64
 PROBE_BYTES_MAX = 64 * 1024
 """Size limits of a message while the leader is unknown, since it may be redirected several times."""
 OUTCOMES_KEPT_MAX = 1_024
-"""The number of outcomes of abandoned offers that a client keeps."""
+"""Outcomes of abandoned offers that a client keeps, beside those whose ``OfferUnknown`` exists."""
 SWEEP_INTERVAL_S = 0.005
 """Minimum interval between two checks for timed-out offers, so that one check handles many."""
 MANY_OUTSTANDING_MAX = 8_192
@@ -136,8 +137,9 @@ class Submitter:
         self._sweep: trio.CancelScope | None = None
         self._sweep_at = math.inf
 
-        self._unsettled: dict[int, trio.Event] = {}
-        self._settled: OrderedDict[int, Verdict | None] = OrderedDict()
+        self._settlements = WeakValueDictionary[int, Settlement]()
+        self._unsettled: dict[int, Settlement] = {}
+        self._last_settled: deque[Settlement] = deque(maxlen=OUTCOMES_KEPT_MAX)
 
     # -- the callers' side ----------------------------------------------------------
 
@@ -192,11 +194,11 @@ class Submitter:
     async def settled(self, sequence: int) -> Verdict | None:
         """Wait for the outcome of an offer whose caller timed out or was cancelled; None: it never commits.
         Raises KeyError for any other offer, or if the outcome is too old to be kept."""
-        while (event := self._unsettled.get(sequence)) is not None:
-            await event.wait()
-            if self._closed is not None:
-                raise self._closed
-        return self._settled[sequence]
+        settlement = self._settlements[sequence]
+        await settlement.ended.wait()
+        if not settlement.is_known:
+            raise NotSent("this client is closed")
+        return settlement.verdict
 
     def deadline(self, timeout_s: float | None) -> float:
         return math.inf if timeout_s is None else self._now() + timeout_s
@@ -269,7 +271,7 @@ class Submitter:
         pending.waiter = None
         message = pending.message
         if message is not None and (message.may_be_applied or message.in_flight):
-            self._unsettled[pending.sequence] = trio.Event()
+            self._unsettled[pending.sequence] = self._settlements[pending.sequence] = Settlement()
             return True
         pending.finish()
         if message is None:
@@ -288,14 +290,18 @@ class Submitter:
             withdrawn = isinstance(result, Rejected) and result.key == WITHDRAWN_KEY
             verdict = None if withdrawn else result
             self._counters.withdrawals += withdrawn
-        self._remember(pending.sequence, verdict)
-        self._unsettled.pop(pending.sequence).set()
+        self._remember(self._unsettled.pop(pending.sequence), verdict)
         log.info("offer %s settled: %s", OfferId(self.client, pending.sequence), verdict)
 
-    def _remember(self, sequence: int, verdict: Verdict | None) -> None:
-        self._settled[sequence] = verdict
-        if len(self._settled) > OUTCOMES_KEPT_MAX:
-            self._settled.popitem(last=False)
+    def _remember(self, settlement: Settlement, verdict: Verdict | None) -> None:
+        settlement.verdict, settlement.is_known = verdict, True
+        settlement.ended.set()
+        self._last_settled.append(settlement)
+
+    def _unknown(self, pending: Pending, why: str) -> OfferUnknown:
+        unknown = OfferUnknown(OfferId(self.client, pending.sequence), why)
+        unknown._settlement = self._settlements[pending.sequence]
+        return unknown
 
     # -- deadlines ----------------------------------------------------------------------
 
@@ -338,7 +344,7 @@ class Submitter:
         last_error = (message.error if message is not None else None) or self._router.last_failure
         if self._abandon(pending):
             why = f"its deadline passed; last error: {last_error or 'no answer came'}"
-            pending.result = OfferUnknown(OfferId(self.client, pending.sequence), why)
+            pending.result = self._unknown(pending, why)
         elif isinstance(last_error, Overloaded):
             pending.result = Overloaded(last_error.limit, last_error.value, last_error.retry_after_ms)
         else:
@@ -377,14 +383,12 @@ class Submitter:
             if pending.done or waiter is None:
                 continue
             if self._abandon(pending):
-                pending.result = OfferUnknown(
-                    OfferId(self.client, pending.sequence), "the client was closed before the verdict arrived"
-                )
+                pending.result = self._unknown(pending, "the client was closed before the verdict arrived")
             else:
                 pending.result = NotSent("the client was closed before the offer was submitted")
             self._count_down(waiter)
-        for event in self._unsettled.values():
-            event.set()
+        for settlement in self._unsettled.values():
+            settlement.ended.set()
         self._window.clear()
         self._queue.clear()
 
@@ -698,8 +702,8 @@ class Submitter:
 
     def _deliver_unknown(self, pending: Pending, why: str) -> None:
         """Fail an offer with ``OfferUnknown`` for good: a later ``Journal.outcome`` returns ``Expired``."""
-        self._remember(pending.sequence, EXPIRED)
-        self._deliver(pending, OfferUnknown(OfferId(self.client, pending.sequence), why))
+        self._remember(self._settlements.setdefault(pending.sequence, Settlement()), EXPIRED)
+        self._deliver(pending, self._unknown(pending, why))
 
     async def _handle_overload(self, message: Message, error: Overloaded) -> list[Message]:
         delay = max(error.retry_after_ms / 1000, self._config.backoff_min_s) * 2 ** min(message.overloads, 8)

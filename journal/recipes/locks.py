@@ -17,6 +17,7 @@ from journal.recipes.waiting_lines import (
     changed,
     claim,
     entries,
+    fenced_by,
     holding,
     join_line,
     line,
@@ -47,8 +48,12 @@ async def lock(
     this client learns of it. With ``journal.sync`` the block cannot be cancelled: its calls of that client
     raise ``LeaseLost`` instead, and other work should check ``held.lease.sure``.
 
-    A paused holder may still write late, so make protected writes with ``held.fenced(...)``. Other clients
-    can read ``value``. ``timeout_s`` limits the wait (0: try without waiting); raises ``NotInTime``.
+    The block's writes through this client are *fenced*: once the lock is lost or released, the journal
+    rejects them, and they raise ``LeaseLost``. So are those of the tasks that it starts, even later, unless
+    they are ``unfenced``. A thread is fenced only if it inherits the context, as with ``asyncio.to_thread``.
+    In other threads and through other clients, write with ``held.fenced(...)``.
+
+    Other clients can read ``value``. ``timeout_s`` limits the wait (0: do not wait); raises ``NotInTime``.
     """
     async with journal.lease(ttl_s) as lease:
         with wait_limit(timeout_s, f"{name!r} was not free"):
@@ -56,7 +61,8 @@ async def lock(
             await wait_until_first(journal, name, Line.LOCK, held)
             await lease.hold_surely()
         async with holding(journal, held):
-            yield held
+            with fenced_by(journal, name, held):
+                yield held
 
 
 election = lock
@@ -114,7 +120,8 @@ async def semaphore(
             key = keys[list(reply.records).index(None)]
             held = await claim(journal, place, key, value, (key, 0))
         async with holding(journal, held):
-            yield held
+            with fenced_by(journal, name, held):
+                yield held
 
 
 async def _join_with_same_size(journal: Journal, name: bytes, permits: int, lease: Lease) -> Held:

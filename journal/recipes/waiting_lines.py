@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from enum import Enum
 from functools import partial
@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from journal.client import Journal, Lease, LeaseLost, OfferRejected
+from journal.client.fences import Fence, fencing, unfenced
 from journal.client.journal import CLOSE_TIMEOUT_S
 from journal.errors import JournalError, RevisionCompacted
 from journal.offers import Delete, Mutation, Offer, Put, Reason, prefix_range
@@ -90,7 +91,8 @@ async def join_line(journal: Journal, name: bytes, kind: Line, lease: Lease, val
 async def bind(journal: Journal, key: bytes, lease: Lease, offer: Offer) -> Held:
     """Commit an offer that binds ``key`` to ``lease``. Raises ``LeaseLost`` if the lease is gone."""
     try:
-        return Held(key, await journal.offer(offer), lease)
+        with unfenced():  # waiting for one lock does not need another
+            return Held(key, await journal.offer(offer), lease)
     except OfferRejected as rejected:
         if rejected.receipt.reason is Reason.LEASE:
             raise LeaseLost(lease.id) from rejected
@@ -190,6 +192,11 @@ async def holding(journal: Journal, held: Held, *, confirm: bool = True) -> Asyn
                 lease.forfeit(_why_lost(held))
         if lease.is_lost:
             raise lease.loss()
+
+
+def fenced_by(journal: Journal, name: bytes, held: Held) -> AbstractContextManager[None]:
+    """Fence a block's writes through ``journal`` with ``held``, a claim on ``name``."""
+    return fencing(Fence(journal, name, held.key, held.revision, held.lease.id))
 
 
 def _is_held(held: Held, record: Record | None) -> bool:

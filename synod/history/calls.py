@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any, TypeVar
 
 from journal.client import Journal, OfferId, SnapshotPage, Tail, TailMessage
-from journal.client.get_batching import GetBatcher
 from journal.client.pending import Pending
 from journal.connection import Consistency, GetReply, ScanReply
 from journal.errors import JournalError, LeaseNotFound
@@ -55,7 +54,6 @@ def record_calls(journal: Journal, recorder: Recorder, name: str, before_compact
         (journal, "_tail", calls.tail),
     ):
         setattr(owner, method, partial(wrapper, getattr(owner, method)))
-    journal._reads._get_batcher = GetBatcher(journal._reads.get_many)
 
 
 class _Calls:

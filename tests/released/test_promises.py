@@ -74,6 +74,8 @@ def _broken(was: Any, now: Any) -> Iterator[str]:
         yield "is gone"
     elif isinstance(was, dict):
         for member, called in was.items():
+            if member == "()" and called and called[0][0].startswith("_"):
+                continue  # a constructor with private parameters is not for programs
             for why in _broken(called, now.get(member, "gone") if isinstance(now, dict) else "gone"):
                 yield f"{member} {why}"
     elif was is not None and now is None:

@@ -52,7 +52,7 @@ class Readers:
     """Tasks that each get one key through a shared ``GetBatcher``, and their results and errors."""
 
     def __init__(self, node: Node, nursery: trio.Nursery) -> None:
-        self.batcher = GetBatcher(node.get_many)
+        self.batcher = GetBatcher(node.get_many, nursery)
         self.nursery = nursery
         self.values: dict[bytes, bytes] = {}
         self.errors: dict[bytes, Exception] = {}
@@ -62,7 +62,7 @@ class Readers:
         self, key: bytes, consistency: Consistency = LINEARIZABLE, timeout_s: float | None = None
     ) -> None:
         try:
-            record = await self.batcher.get(key, consistency, timeout_s)
+            [record] = (await self.batcher.get([key], None, consistency, timeout_s)).records
         except Exception as error:
             self.errors[key] = error
         else:
@@ -97,13 +97,16 @@ async def test_queued_gets_are_batched_and_each_gets_its_own_record(autojump_clo
     assert trio.current_time() - began <= 2 * CALL_S + 0.1
 
 
-async def test_get_times_out_while_in_another_callers_batch(autojump_clock):
+async def test_queued_gets_time_out_each_at_its_own_deadline(autojump_clock):
+    began = {}
     async with trio.open_nursery() as nursery:
         readers = Readers(Node(), nursery)
-        await readers.start(*names(2 * CALLS_INFLIGHT_MAX))
-        await readers.start(b"rider", timeout_s=1.5 * CALL_S)
-    assert isinstance(readers.errors.pop(b"rider"), Unavailable)
-    assert len(readers.values) == 2 * CALLS_INFLIGHT_MAX
+        for key in names(4 * CALLS_INFLIGHT_MAX):
+            began[key] = trio.current_time()
+            await readers.start(key, timeout_s=0.9 * CALL_S)
+            await trio.sleep(0.01)
+    assert {type(error) for error in readers.errors.values()} == {Unavailable} and not readers.values
+    assert [readers.ended[key] - began[key] for key in began] == pytest.approx([0.9 * CALL_S] * len(began))
 
 
 async def test_get_never_joins_a_request_that_was_sent_before_it_started(autojump_clock: object) -> None:
@@ -148,23 +151,32 @@ async def test_non_bytes_key_fails_only_its_own_get(autojump_clock: object) -> N
     assert list(readers.errors) == ["text"] and isinstance(readers.errors["text"], TypeError)
 
 
-async def test_timeout_of_the_batch_sender_does_not_fail_the_other_gets(autojump_clock: object) -> None:
+async def test_timeout_of_one_get_does_not_fail_the_others(autojump_clock: object) -> None:
+    async with trio.open_nursery() as nursery:
+        readers = Readers(Node(), nursery)
+        await readers.start(*names(CALLS_INFLIGHT_MAX + 1), timeout_s=10.0)
+        await readers.start(b"short", timeout_s=0.5)
+        await readers.start(b"long", timeout_s=10.0)
+        began = trio.current_time()
+    assert list(readers.errors) == [b"short"] and b"long" in readers.values
+    assert readers.ended[b"short"] - began == pytest.approx(0.5)
+
+
+async def test_request_is_cancelled_with_the_last_of_its_gets(autojump_clock: object) -> None:
     node = Node()
     async with trio.open_nursery() as nursery:
         readers = Readers(node, nursery)
-        await readers.start(*names(CALLS_INFLIGHT_MAX))
-        await readers.start(b"short", timeout_s=1.5)
-        await readers.start(b"long", timeout_s=10.0)
-        await readers.start(b"shortest", timeout_s=0.5)
-        began = trio.current_time()
-    assert isinstance(readers.errors[b"short"], Unavailable)
-    assert isinstance(readers.errors[b"shortest"], Unavailable)
-    assert readers.ended[b"shortest"] - began == pytest.approx(0.5, abs=0.1)
-    assert readers.ended[b"short"] - began == pytest.approx(1.5, abs=0.1)
-    assert b"long" in readers.values
+        async with trio.open_nursery() as callers:
+            for key in names(5):
+                callers.start_soon(readers.read, key)
+            await trio.testing.wait_all_tasks_blocked()
+            assert node.inflight == 2
+            callers.cancel_scope.cancel()
+        await trio.testing.wait_all_tasks_blocked()
+        assert node.inflight == 0
 
 
-async def test_queued_gets_complete_when_the_gets_that_would_send_their_batch_are_cancelled(
+async def test_queued_gets_complete_when_others_of_their_batch_are_cancelled(
     autojump_clock: object,
 ) -> None:
     node = Node()
@@ -177,22 +189,15 @@ async def test_queued_gets_complete_when_the_gets_that_would_send_their_batch_ar
                 scopes.append(scope)
                 await readers.read(key)
 
-        for key in names(CALLS_INFLIGHT_MAX + 6):  # the senders, the next sender, and its batch
+        for key in names(CALLS_INFLIGHT_MAX + 6):
             nursery.start_soon(cancellable, key)
             await trio.testing.wait_all_tasks_blocked()
         await readers.start(*names(10, "stays"))
         for scope in scopes[::2]:
             scope.cancel()
-        await trio.sleep(1.2 * CALL_S)  # one of them is now sending the others' batch
+        await trio.sleep(1.2 * CALL_S)  # the shared request is now in flight
         for scope in scopes:
             scope.cancel()
     assert len([key for key in readers.values if key.startswith(b"stays")]) == 10
     assert not readers.errors
-    began = trio.current_time()
-    # No request is still counted as in flight.
-    assert await readers.batcher.get(b"again", LINEARIZABLE, None) is not None
-    assert trio.current_time() - began == pytest.approx(CALL_S)
-    assert [(queue.calls, list(queue.waiting)) for queue in readers.batcher._queues.values()] == [
-        (0, []),
-        (0, []),
-    ]
+    assert not readers.batcher._queues, "no request is still counted as in flight"

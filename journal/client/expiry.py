@@ -1,0 +1,109 @@
+"""Puts with a TTL. Keys that expire at about the same time share a lease, which nobody renews.
+
+A lease for each put would soon use up the cluster's ``FOLD_LEASES_MAX``, because overwriting a key does not
+end its lease. So a key's deadline is rounded up, by at most ``1 / STEPS_PER_TTL`` of its TTL.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+import trio
+
+from journal.client.errors import OfferRejected, OfferUnknown
+from journal.client.fences import unfenced
+from journal.client.leases import checked_ttl_ms
+from journal.errors import InvalidRequest, Unavailable
+from journal.limits import FOLD_LEASE_KEYS_MAX, LEASE_TTL_MS_MAX
+from journal.offers import LeaseGrant, Offer, Put, Reason
+from journal.types import Revision
+
+if TYPE_CHECKING:
+    from journal.client.journal import Journal
+
+STEPS_PER_TTL = 64
+LEASE_KEYS_MAX = FOLD_LEASE_KEYS_MAX // 10
+"""Puts that share a lease. Its keys are deleted in one commit, which should stay small."""
+ATTEMPTS_MAX = 3
+
+
+def check_ttl(ttl_s: float, lease: int) -> None:
+    """Raise ``InvalidRequest`` unless a put may have these arguments."""
+    checked_ttl_ms(ttl_s)
+    if lease:
+        raise InvalidRequest("ttl_s", "a key has either a TTL or a lease, not both")
+
+
+def rounded_deadline(now: float, ttl_s: float) -> float:
+    """Return ``now + ttl_s``, rounded up to a multiple of a power of two."""
+    step_s = 2.0 ** math.floor(math.log2(ttl_s / STEPS_PER_TTL))
+    return math.ceil((now + ttl_s) / step_s) * step_s
+
+
+class _SharedLease:
+    def __init__(self, lease: int, open_until: float) -> None:
+        self.id = lease
+        self.open_until = open_until
+        self.keys = 0
+        self.is_granted = False
+        self.grant_ended = trio.Event()
+
+
+class Expiry:
+    """The leases that a client's puts with a TTL currently share, by deadline."""
+
+    def __init__(self) -> None:
+        self._leases: dict[float, _SharedLease] = {}
+
+    async def offer(
+        self, journal: Journal, offer: Offer, ttls: Mapping[int, float], timeout_s: float | None
+    ) -> Revision:
+        """Commit ``offer``, with the put at each index of ``ttls`` bound to a lease for that many seconds."""
+        for _ in range(ATTEMPTS_MAX):
+            mutations, leases, now = list(offer.mutations), set(), trio.current_time()
+            for index, ttl_s in ttls.items():
+                put = mutations[index]
+                assert isinstance(put, Put)
+                leases.add(lease := await self._lease(journal, now, ttl_s, timeout_s))
+                mutations[index] = put._replace(lease=lease)
+            try:
+                return await journal.offer(offer._replace(mutations=tuple(mutations)), timeout_s=timeout_s)
+            except OfferRejected as rejected:
+                gone = rejected.receipt.actual
+                if rejected.receipt.reason is not Reason.LEASE or gone not in leases:
+                    raise
+                self._leases = {when: shared for when, shared in self._leases.items() if shared.id != gone}
+        raise Unavailable("the offer was not committed: its TTL passed before it reached the journal")
+
+    async def _lease(self, journal: Journal, now: float, ttl_s: float, timeout_s: float | None) -> int:
+        """Return a lease for one more key, which ends no sooner than ``ttl_s`` after ``now``."""
+        deadline = rounded_deadline(now, ttl_s)
+        with trio.move_on_after(math.inf if timeout_s is None else timeout_s) as waiting:
+            while (shared := self._leases.get(deadline)) is not None and shared.keys < LEASE_KEYS_MAX:
+                if shared.is_granted:
+                    shared.keys += 1
+                    return shared.id
+                await shared.grant_ended.wait()
+            waiting.deadline = math.inf
+            self._leases = {when: shared for when, shared in self._leases.items() if shared.open_until >= now}
+            shared = self._leases[deadline] = _SharedLease(journal._router.new_lease(), deadline - ttl_s)
+            try:
+                await _grant(journal, shared.id, deadline - now, timeout_s)
+                shared.is_granted, shared.keys = True, 1
+                return shared.id
+            finally:
+                shared.grant_ended.set()
+                if not shared.is_granted and self._leases.get(deadline) is shared:
+                    del self._leases[deadline]
+        raise Unavailable(f"the offer was not committed: no lease for its TTL within {timeout_s:g} s")
+
+
+async def _grant(journal: Journal, lease: int, ttl_s: float, timeout_s: float | None) -> None:
+    grant = LeaseGrant(lease, min(math.ceil(ttl_s * 1000), LEASE_TTL_MS_MAX))
+    try:
+        with unfenced():
+            await journal.offer(Offer((grant,)), timeout_s=timeout_s)
+    except OfferUnknown as unknown:  # of the grant, which the caller must not take for its put
+        raise Unavailable("the offer was not committed: no lease for its TTL was granted") from unknown

@@ -1,0 +1,118 @@
+"""Fences: the conditions that a client adds to the writes made inside a lock's block.
+
+The fences are in a context variable, so a task that starts in the block inherits them, and keeps them after
+the block has ended. Its writes are then rejected, as a paused holder's are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
+
+from journal.client.errors import LeaseLost
+from journal.offers import Offer, Reason, Rejected, Verdict
+
+if TYPE_CHECKING:
+    from journal.client.journal import Journal
+    from journal.errors import JournalError
+    from journal.versions import Record
+
+
+class Fence:
+    """The condition that the key of a held lock is unchanged."""
+
+    def __init__(self, journal: Journal, name: bytes, key: bytes, token: int, lease: int) -> None:
+        self.client = journal._submitter.client
+        self.name = name
+        self.key = key
+        self.token = token
+        self.lease = lease
+        self.revision = token
+        """The key's last known modification revision: a holder may change its value."""
+        self.has_ended = False
+
+    def is_held(self, record: Record | None) -> bool:
+        """Return whether ``record``, the current one of ``key``, still stands for this holder."""
+        return record is not None and record.lease == self.lease and record.create <= self.token
+
+    def loss(self) -> LeaseLost:
+        why = f"the write was rejected, because {self.name!r} is no longer held"
+        if self.has_ended:
+            why += " by the block that started this task (recipes.unfenced() writes without the lock)"
+        return LeaseLost(self.lease, why=why)
+
+
+FENCES: ContextVar[tuple[Fence, ...]] = ContextVar("journal.client.fences", default=())
+LIFTED: ContextVar[tuple[Fence, ...]] = ContextVar("journal.client.fences.lifted", default=())
+
+
+def add_fence(fence: Fence) -> None:
+    """Fence the current task. This replaces the fence of an earlier, ended block of the same lock."""
+    kept = [other for other in FENCES.get() if not (other.has_ended and other.name == fence.name)]
+    FENCES.set((*kept, fence))
+
+
+def remove_fence(fence: Fence) -> None:
+    FENCES.set(tuple([other for other in FENCES.get() if other is not fence]))
+
+
+@contextmanager
+def fencing(fence: Fence) -> Iterator[None]:
+    """Fence the writes of a block, and of the tasks that it starts."""
+    add_fence(fence)
+    try:
+        yield
+    finally:
+        fence.has_ended = True
+        remove_fence(fence)
+
+
+@contextmanager
+def unfenced() -> Iterator[None]:
+    """Write without the fences of the locks around this block; tasks that start in it have none either.
+
+    Use a plain ``with`` under all three clients.
+    """
+    token = LIFTED.set(FENCES.get())
+    try:
+        yield
+    finally:
+        LIFTED.reset(token)
+
+
+def fences_of(journal: Journal) -> list[Fence]:
+    """Return the fences on the current task's writes through ``journal``."""
+    lifted, client = LIFTED.get(), journal._submitter.client
+    return [fence for fence in FENCES.get() if fence.client == client and fence not in lifted]
+
+
+def with_fences(offer: Offer, fences: Sequence[Fence]) -> Offer:
+    """Return ``offer`` with the fences as further conditions, after its own."""
+    if not isinstance(offer, Offer):  # the submitter reports that
+        return offer
+    return offer._replace(expect=(*offer.expect, *[(fence.key, fence.revision) for fence in fences]))
+
+
+def failed_fence(offer: Offer, fences: Sequence[Fence], result: Verdict | JournalError) -> Fence | None:
+    """Return the fence for which ``with_fences(offer, fences)`` was rejected, if that was the reason."""
+    if isinstance(result, Rejected) and result.reason is Reason.EXPECT:
+        for index, fence in enumerate(fences, len(offer.expect)):
+            if result.where == f"expect[{index}]":
+                return fence
+    return None
+
+
+async def offer_fenced(journal: Journal, offer: Offer, timeout_s: float | None) -> Verdict | JournalError:
+    """Submit ``offer`` under the current task's fences. Raises ``LeaseLost`` if one of them fails."""
+    fences = fences_of(journal)
+    while True:
+        result = await journal._submitter.offer(with_fences(offer, fences), timeout_s)
+        if (fence := failed_fence(offer, fences, result)) is None:
+            return result
+        assert isinstance(result, Rejected)
+        record = await journal.get(fence.key, timeout_s=timeout_s) if result.revision else None
+        if record is None or not fence.is_held(record):
+            raise fence.loss()
+        fence.revision = record.mod

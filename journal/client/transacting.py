@@ -1,0 +1,214 @@
+"""Runs a transaction's function until its outcome is final; see ``Journal.transact``.
+
+A run that writes is validated by its offer, so its reads need no read barrier, and may even come from a
+replica. A run that writes nothing, or raises, makes no offer. If it read without a barrier, a linearizable
+read must confirm it, or it is repeated. A function therefore skips the barrier only if it wrote last time.
+
+This runs in the application's task or thread, and waits only through its ``Caller``.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from journal.client.errors import LeaseLost, OfferRejected, OfferUnknown
+from journal.client.transactions import RETRIED, Transaction
+from journal.client.turns import Turn
+from journal.errors import InvalidRequest, JournalError, OfferInvalid, Unavailable
+from journal.offers import Expired, Offer, Rejected, Verdict
+from journal.types import Revision
+
+if TYPE_CHECKING:
+    from journal.client.caller import Caller
+    from journal.client.journal import Journal
+    from journal.client.replica import Replica
+    from journal.client.router import Router
+
+STALL_S = 1.0
+"""A transaction stops waiting for its turn once its line has not moved for this long, plus twice the time
+that its own function took."""
+WRITERS_MAX = 1_024
+"""Functions of which a client remembers that they wrote."""
+
+
+class Transactor:
+    """Runs the transactions of one client, for callers in any thread."""
+
+    def __init__(self, router: Router) -> None:
+        self._router = router
+        self._now = trio.lowlevel.current_clock().current_time
+        self._writers: set[Hashable] = set()
+
+    async def transact[T](
+        self,
+        caller: Caller,
+        function: Callable[[Transaction], Awaitable[T]],
+        *,
+        original: object,
+        label: str,
+        replica: Replica | None,
+        timeout_s: float | None,
+    ) -> T:
+        """Run ``function``, which is or wraps the application's function ``original``."""
+        if (
+            replica is not None
+            and getattr(getattr(replica, "_tail", None), "_router", None) is not self._router
+        ):
+            raise InvalidRequest("replica", "must be one that this client has opened")
+        code, attempts_max = _code_of(original), self._router.config.conflict_attempts_max
+        may_be_stale = replica is not None or code in self._writers
+        turns, turn = caller.turns, None
+        likely_keys: list[bytes] = []
+        attempt = rejections = 0
+        try:
+            while True:
+                attempt += 1
+                is_last = attempt >= attempts_max  # it must end with a verdict of the journal's
+                transaction = Transaction(
+                    caller,
+                    timeout_s,
+                    label,
+                    is_current=is_last or not may_be_stale,
+                    replica=None if is_last else replica,
+                    likely_keys=likely_keys,
+                )
+                began, offer = self._now(), None
+                try:
+                    value = await _run(function, transaction)
+                    stall_s = STALL_S + 2 * (self._now() - began)
+                    if (offer := transaction.offer()) is None and transaction._expected:
+                        await transaction._check_expected()
+                except Exception as error:
+                    if transaction._compacted is None or is_last:
+                        self._writers.discard(code)
+                        if isinstance(error, Unavailable | LeaseLost) or await transaction._confirm():
+                            raise
+                    may_be_stale = False
+                else:
+                    may_be_stale = offer is not None
+                    self._note_run(code, has_written=may_be_stale)
+                    if offer is None:
+                        if await transaction._confirm():
+                            return value
+                    else:
+                        claims, is_first = transaction._claims().keys(), True
+                        if claims and (turn is None or claims.isdisjoint(turn.claims)):
+                            if turn is not None:
+                                turns.leave(turn)
+                            is_first = turns.join(turn := Turn(claims))
+                        if is_first or is_last:
+                            if await _commit(caller, transaction, offer, value, self._router, is_last):
+                                return value
+                            rejections += 1
+                            await self._back_off(caller, rejections)
+                self._router.counters.conflicts += 1
+                if turn is not None and offer is not None:
+                    turn.runs += 1
+                    if turn not in turns:
+                        turns.join(turn)
+                    await turns.wait(turn, caller, stall_s)
+                replica, likely_keys = None, [*transaction._keys]
+        finally:
+            if turn is not None:
+                turns.leave(turn)
+
+    def _note_run(self, code: Hashable, *, has_written: bool) -> None:
+        if not has_written:
+            self._writers.discard(code)
+        elif code not in self._writers:
+            if len(self._writers) >= WRITERS_MAX:
+                self._writers.clear()
+            self._writers.add(code)
+
+    async def _back_off(self, caller: Caller, rejections: int) -> None:
+        """Sleep for a random time, to separate the transactions of different clients. The first rejection
+        needs no sleep: it arrives just after the winner's commit, which is the best time to try again."""
+        if rejections > 1:
+            limit_s = min(self._router.config.backoff_max_s, 0.001 * 2.0 ** min(rejections, 32))
+            _wake, wait = caller.signal(self._router.rng.uniform(0, limit_s))
+            await wait()
+
+
+def _code_of(function: object) -> Hashable:
+    """Return what all closures and partial applications of one function have in common."""
+    while isinstance(function, partial):
+        function = function.func
+    return getattr(function, "__code__", None) or type(function)
+
+
+async def _run[T](function: Callable[[Transaction], Awaitable[T]], transaction: Transaction) -> T:
+    """Run the function once, and end its transaction. Raises ``TypeError`` for the wrong kind of function."""
+    try:
+        running = function(transaction)
+        if not inspect.isawaitable(running):
+            raise TypeError("transact expected an async function, under trio and asyncio")
+        value = await running
+    finally:
+        transaction._end()
+    if inspect.iscoroutine(value):
+        value.close()
+        raise TypeError(
+            "transact's function returned a coroutine, which would never run in the transaction:"
+            " await it, or with journal.sync pass a plain function"
+        )
+    return value
+
+
+async def _commit(
+    caller: Caller, transaction: Transaction, offer: Offer, value: object, router: Router, is_last: bool
+) -> bool:
+    """Submit a run's offer; return whether it was committed. False means that the run must be repeated."""
+    timeout_s = transaction._timeout_s
+    try:
+        if transaction._ttls:
+            transaction.revision = await caller.call(_offer_expiring, offer, transaction._ttls, timeout_s)
+        else:
+            transaction.revision = await caller.offer(offer, timeout_s=timeout_s)
+    except OfferUnknown as unknown:
+        unknown._run = transaction, value
+        raise
+    except OfferRejected as rejected:
+        if rejected.receipt.reason in RETRIED:
+            if not is_last:
+                return False
+            router.counters.conflicts += 1
+            raise
+        # Before the leader rejects an offer for another reason, it checks its keys, but maybe not its ranges.
+        if not offer.ranges or await transaction._confirm():
+            raise
+        return False
+    except OfferInvalid:
+        if await transaction._confirm():
+            raise
+        return False
+    return True
+
+
+async def _offer_expiring(journal: Journal, *terms: Any) -> Revision:
+    return await journal._offer_expiring(*terms)
+
+
+async def resolve(unknown: OfferUnknown, outcome: Callable[..., Awaitable[Verdict | None]]) -> Any:
+    """Return what the call that raised ``unknown`` would have returned; see ``Journal.resolve``."""
+    if not isinstance(unknown, OfferUnknown) or unknown._settlement is None:
+        raise InvalidRequest("unknown", "must be an OfferUnknown that a call of this process has raised")
+    try:
+        verdict = await outcome(unknown.id)
+    except JournalError as error:  # it would be taken for "not committed"
+        raise unknown from error
+    if isinstance(verdict, Expired):
+        raise unknown
+    if verdict is None or (unknown._run and isinstance(verdict, Rejected) and verdict.reason in RETRIED):
+        raise Unavailable(f"offer {unknown.id} was not committed, and never will be")
+    if isinstance(verdict, Rejected):
+        raise OfferRejected(verdict)
+    if unknown._run is None:
+        return verdict
+    transaction, value = unknown._run
+    transaction.revision = Revision(verdict)
+    return value
