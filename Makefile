@@ -61,7 +61,8 @@ setup-tests: ## Install what test-system needs: Docker, FUSE, a C++ compiler (De
 	@sh scripts/setup-tests
 
 .PHONY: dist
-dist: $(STAMP) ## Build the wheel and dist/synod-….run, which installs it on a machine without a network
+dist: $(STAMP) ## Build the wheels of Synod and of its client, and dist/synod-….run, which installs Synod offline
+	@$(BIN)/python scripts/client_wheel.py dist
 	@$(BIN)/python scripts/dist.py dist
 
 lock: ## Pin the newest versions that pyproject.toml allows (needs uv)

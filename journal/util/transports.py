@@ -40,7 +40,10 @@ def calls_use_grpcio(tls: str) -> bool:
         raise InvalidRequest("tls", "'allow' needs --transport builtin: grpcio has no fallback to plaintext")
     if _grpcio_pid is None:
         import gc
+        from importlib.util import find_spec
 
+        if find_spec("grpc") is None:
+            raise InvalidRequest(TRANSPORT_VARIABLE, "grpcio is not installed: install synod-client[grpcio]")
         # Otherwise grpcio restarts its threads in a child, where they crash on the parent's connections.
         os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
         # In a child, collecting the last closed channel would join a thread that only the parent has.
