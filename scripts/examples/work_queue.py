@@ -24,7 +24,7 @@ def main(endpoints: str) -> None:
             total = sum(map(int, job.value.split()))
             # Committed together with the item's removal: both, or neither.
             job.results.append(Put(b"example/sum/" + job.value, b"%d" % total))
-        print(job.value, "makes", total)
+        print(job.value, "makes", total, "in attempt", job.attempts)
 
     print("sums so far:", recipes.count(journal, b"example/sums-done", by=2))
     with recipes.semaphore(journal, b"example/pool", 3), recipes.lock(journal, b"example/job"):

@@ -89,7 +89,7 @@ class Invariants:
 
     def _queue(self, commit: Commit) -> None:
         """Check a commit's changes to the queue. Call this before applying them to ``space``."""
-        removed, done = [], []
+        removed, added, done = [], [], []
         for key, value, *_lease in commit.changes:
             if key == "queue/done":
                 done.append(value)
@@ -97,7 +97,12 @@ class Invariants:
                 self._add_violation(commit, f"{key}: taken while another consumer holds it")
             elif key.startswith("queue/item/") and value is None:
                 removed.append(self.space.get(key))
-            elif key.startswith("queue/item/"):
+            elif key.startswith(("queue/item/", "queue/dead/item/")):
+                added.append(value)
+        for value in added:
+            if value in removed:  # a failed item moves, to wait or as a dead letter
+                removed.remove(value)
+            else:
                 self._require_unique(commit, f"item {value}", f"item {value} is in the queue a second time")
         if removed != done:
             self._add_violation(commit, f"items {removed} left the queue, and {done} were done")

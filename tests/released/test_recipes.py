@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from journal import recipes, sync
+from journal.offers import LeaseRevoke, Offer
 from synod.local import LocalCluster
 from tests.released.conftest import READY_S
 
@@ -58,6 +59,17 @@ def test_they_exclude_each_other_and_take_each_others_items(third, tmp_path):
             assert released(take) == "b'1'"
             with recipes.take(journal, b"jobs") as job:
                 assert (job.value, released(take)) == (b"2", "b'3'")
+            released("held.close()")
+            assert not journal.scan(b"jobs/", b"jobs0").items
+
+            recipes.enqueue(journal, b"jobs", b"failed", b"next")
+            with pytest.raises(LookupError), recipes.take(journal, b"jobs", retry_delay_s=3600):
+                raise LookupError
+            assert released(take) == "b'next'"
+            assert released(take.replace("b'jobs'", "b'jobs', timeout_s=0.2")) == "not in time"
+            *_, (_key, timer) = journal.scan(b"jobs/taken/", b"jobs/taken0").items
+            journal.offer(Offer((LeaseRevoke(timer.lease),)))
+            assert released(take) == "b'failed'"
             released("held.close()")
             assert not journal.scan(b"jobs/", b"jobs0").items
     finally:

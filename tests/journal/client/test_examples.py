@@ -27,7 +27,13 @@ EXPECTED_OUTPUT = {
     "transact.py": ["ann, bob: [b'0', b'10']"],
     "with_asyncio.py": ["five tasks got 5 numbers", "the block was cancelled: lease"],
     "without_trio.py": ["b'1'", "counted to [1, 2, 3]", "gone with its lease: None", "revisions"],
-    "work_queue.py": ["fails at b'1 2'", "b'1 2' makes 3", "b'3 4' makes 7", "sums so far: 2", "a lock"],
+    "work_queue.py": [
+        "fails at b'1 2'",
+        "makes 3 in attempt 2",
+        "b'3 4' makes 7",
+        "sums so far: 2",
+        "a lock",
+    ],
 }
 
 

@@ -182,7 +182,7 @@ async def test_every_recipe_works_with_each_client_and_leaves_no_lease(way, clus
         assert [await done(recipes.count(journal, b"visits")) for _ in range(3)] == [1, 2, 3]
         await done(recipes.enqueue(journal, b"jobs", b"1", b"2"))
         with pytest.raises(LookupError):
-            async with entered(recipes.take(journal, b"jobs")):
+            async with entered(recipes.take(journal, b"jobs", retry_delay_s=0)):
                 raise LookupError
         for value in (b"1", b"2"):
             async with entered(recipes.take(journal, b"jobs")) as job:
