@@ -5,6 +5,7 @@
 * ``etcd``: three etcd nodes; ``h2load`` drives them, and what of ours any gRPC client may call.
 * ``tls``: certificates and channels for ``--tls require``.
 * ``loads``: what our own clients do; ``failover``: writers while the leader is killed.
+* ``transact``: transfers between accounts, by programs of ``tellers``.
 * ``tails``: how soon commits are with thousands of readers; ``streams`` and ``h2`` are those readers.
 * ``growth``, ``restart``: what a long history costs; ``fill`` makes it.
 * ``aged``: a journal with a past, beside a new one and beside etcd.

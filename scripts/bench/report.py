@@ -13,9 +13,11 @@ from scripts.bench.results import Failure, Result
 LOADS = {
     "client": "journal.client",
     "sync": "journal.sync",
+    "aio": "journal.aio",
     "wire": "packed batches on one connection",
     "h2load": "unary gRPC from C, which does not decode responses",
     "grpcio": "gRPC's Python client",
+    "grpc.aio": "the same under asyncio",
     "raw streams": "readers that do not decode values, and a grpcio writer",
 }
 

@@ -38,6 +38,7 @@ from scripts.bench.restart import restart
 from scripts.bench.results import Result, percentiles
 from scripts.bench.secure import secure
 from scripts.bench.tails import followed, tail
+from scripts.bench.transact import transact
 from scripts.bench.transports import transports
 
 ETCD_CONCURRENCIES = (64, 256, 512, 1_024)
@@ -297,6 +298,7 @@ ROWS: dict[str, Row] = {
     "bulk": bulk,
     "concurrent": concurrent,
     "lone": lone,
+    "transact": transact,
     "secure": secure,
     "transports": transports,
     "unary": unary,
