@@ -119,6 +119,17 @@ def test_each_page_holds_exactly_the_keys_from_its_next_key_to_its_end(
             raise
 
 
+@pytest.mark.usefixtures("small_spans")
+def test_scan_during_a_fold_sees_the_keys_that_it_deletes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "ROWS_TOGETHER", 3)
+    world = with_live_keys()
+    come_and_go(world, DEAD["between"][::10])
+    index_all(world)
+    world.in_steps = True  # it compares ``_seen`` at each pause
+    monkeypatch.setattr(world, "_seen", lambda: world.space.page(*RANGE, None, 5, 1 << 20, reverse=True)[0])
+    commit(world, [Delete(key) for key in LIVE])
+
+
 def test_scan_that_stops_before_a_sentinel_returns_a_valid_end_or_none() -> None:
     world, sentinel = World(), spans.sentinel_key(b"a")
     commit(world, [Put(b"b", b"")])
