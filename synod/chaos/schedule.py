@@ -77,6 +77,8 @@ MILD = ("kill", "pause", "rolling-restart", "transfer")
 OVERLAP_PROBABILITY = 0.4
 UNPRIVILEGED = ("kill", "pause", "split", "isolate", "broken-link", "flapping")
 """The faults for a user's own code. All but the first two need three nodes."""
+OUTAGE_INTERVAL_ROUNDS, OUTAGE_S = 5, 12.0
+"""How often a user's code meets an outage, and its length, which is above a client's default timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,10 +121,19 @@ def rounds(seed: int, nodes: int, kinds: Collection[str]) -> Iterator[Round]:
 
 def unprivileged_rounds(seed: int, nodes: int) -> Iterator[Round]:
     """Yield rounds of one fault each. They are half as long as usual, for nodes that elect faster, so that
-    none outlasts a client's default timeout."""
-    for each in rounds(seed, nodes, UNPRIVILEGED if nodes >= 3 else UNPRIVILEGED[:2]):
-        fault = each.faults[0]
-        yield replace(each, faults=(replace(fault, for_s=fault.for_s / 2),))
+    they end before a client's default timeout.
+
+    Every fifth is an outage that does not. It pauses the followers: the leader still takes offers, which time
+    out as ``OfferUnknown`` and commit afterwards. Code that retries those blindly then takes effect twice.
+    """
+    usual = rounds(seed, nodes, UNPRIVILEGED if nodes >= 3 else UNPRIVILEGED[:2])
+    for number in itertools.count(1):
+        if number % OUTAGE_INTERVAL_ROUNDS:
+            each = next(usual)
+            yield Round(number, (replace(each.faults[0], for_s=each.faults[0].for_s / 2),), each.calm_s)
+        else:
+            followers = tuple(range(1, nodes)) or (LEADER,)
+            yield Round(number, (Fault("pause", 0.0, OUTAGE_S, followers),), calm_s=1.5)
 
 
 _SINGLE_NODE_KINDS = frozenset(

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from journal import sync
-from journal.client import LOCAL, OfferRejected, OfferUnknown, Unavailable
+from journal.client import LOCAL, ClientConfig, OfferRejected, OfferUnknown, Unavailable
 from journal.errors import JournalError
 from journal.offers import Delete, LeaseGrant, LeaseRevoke, Offer, Put
 from journal.recipes import lock
@@ -123,7 +123,7 @@ def test_agents_are_connected_when_the_test_starts(synod_cluster):
 async def test_locks_and_transactions_pass_the_check_under_every_fault(synod_cluster):
     async def work():
         async with synod_cluster.connect_trio() as journal:
-            while synod_cluster.fault_count <= len(UNPRIVILEGED):
+            while synod_cluster.fault_count <= len(UNPRIVILEGED) + 1:  # and one outage
                 try:
                     async with lock(journal, b"lock/", ttl_s=2) as held:
                         await journal.offer(held.fenced(Put(b"guarded", b"1")))
@@ -138,10 +138,32 @@ async def test_locks_and_transactions_pass_the_check_under_every_fault(synod_clu
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 4, 9])
-def test_the_faults_suit_any_size_and_end_before_a_default_timeout(nodes):
+def test_the_faults_suit_any_size_and_only_every_fifth_outlasts_a_default_timeout(nodes):
     for _, each in zip(range(50), unprivileged_rounds(1, nodes), strict=False):
         [fault] = each.faults
-        assert fault.ranks and fault.for_s <= 4
+        assert fault.ranks and max(fault.ranks) < nodes
+        assert fault.for_s <= 4 if each.number % 5 else fault.for_s > ClientConfig().timeout_s
+
+
+@pytest.mark.long
+def test_chaos_makes_a_blind_retry_count_twice(synod_cluster):
+    def increment(transaction):
+        transaction.put(b"count", b"%d" % (int(transaction.get(b"count") or 0) + 1))
+
+    acknowledged = 0
+    with synod_cluster.connect() as journal:
+        with synod_cluster.chaos(seed=1):
+            # An outage may begin during a read, which fails without any doubt.
+            while synod_cluster.fault_count <= 30:
+                try:
+                    journal.transact(increment)
+                    acknowledged += 1
+                except OfferUnknown as unknown:
+                    if isinstance(journal.outcome(unknown.id, timeout_s=60), int):
+                        break
+                except Unavailable:
+                    pass
+        assert int(journal.get(b"count").value) == acknowledged + 1
 
 
 @pytest.fixture
