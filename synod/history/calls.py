@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from journal.client import Journal, OfferId, SnapshotPage, Tail, TailMessage
 from journal.client.pending import Pending
+from journal.client.reads import PageSize
 from journal.connection import Consistency, GetReply, ScanReply
 from journal.errors import JournalError, LeaseNotFound
 from journal.offers import Offer, Verdict
@@ -29,6 +30,7 @@ from synod.history.client import (
     verdict_json,
 )
 from synod.history.record import Recorder
+from synod.history.run_log import RunLabel, record_transact
 
 T = TypeVar("T")
 Call = Callable[..., Awaitable[T]]
@@ -52,6 +54,7 @@ def record_calls(journal: Journal, recorder: Recorder, name: str, before_compact
         (journal, "outcome", calls.outcome),
         (journal, "compact", calls.compact),
         (journal, "_tail", calls.tail),
+        (journal, "_transact", calls.transact),
     ):
         setattr(owner, method, partial(wrapper, getattr(owner, method)))
 
@@ -97,8 +100,11 @@ class _Calls:
         return result
 
     def enqueue(self, method: Callable[..., Pending], offer: Offer, *rest: Any) -> Pending:
+        tie: Fields = {"by_id": True}
+        if isinstance(label := getattr(offer, "label", None), RunLabel):
+            tie["run"], offer = [*label.run], offer._replace(label=str(label))
         pending = method(offer, *rest)  # it is sent later
-        tie = {"id": [self._client.hex(), pending.sequence], "by_id": True}
+        tie["id"] = [self._client.hex(), pending.sequence]
         number = self._invoke("offer", lambda op: offer_json(offer) | tie | {"label": f"{self._name}/{op}"})
         if number is not None:
             self._offers[pending.sequence] = number
@@ -111,6 +117,9 @@ class _Calls:
             result = pending.result
             response = error_json(result) if isinstance(result, JournalError) else verdict_json(result)
             self._complete(self._offers.get(pending.sequence), response)
+
+    async def transact(self, method: Call[T], port: object, function: Call[T], **terms: Any) -> T:
+        return await record_transact(self._recorder, self._name, partial(method, port, **terms), function)
 
     async def outcome(self, method: Call[Verdict | None], offer_id: OfferId, **terms: Any) -> Verdict | None:
         call = partial(method, offer_id, **terms)
@@ -139,12 +148,17 @@ class _Calls:
         end: bytes,
         at: int | None,
         level: Consistency,
-        *rest: Any,
+        limit_keys: int,
+        timeout_s: float | None,
+        size: PageSize | None = None,
+        reverse: bool = False,
     ) -> ScanReply:
         def request() -> Fields:
-            return {"start": text(start), "end": text(end), **read_options_json(level, at)}
+            direction = {"reverse": True} if reverse else {}
+            return {"start": text(start), "end": text(end), **direction, **read_options_json(level, at)}
 
-        return await self._call("scan", request, partial(method, start, end, at, level, *rest), scan_json)
+        call = partial(method, start, end, at, level, limit_keys, timeout_s, size, reverse)
+        return await self._call("scan", request, call, scan_json)
 
     async def keep_alive(self, method: Call[int], lease: int, **terms: Any) -> int:
         call = partial(method, lease, **terms)

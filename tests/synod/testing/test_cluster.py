@@ -102,7 +102,7 @@ def test_every_kind_of_call_is_recorded_and_keeps_its_meaning(synod_cluster):
         journal.outcome(unknown.value.id)
         journal.compact(first + 1)
     before = recorded(synod_cluster)
-    kinds = "Offer", "Get", "Scan", "Tail", "KeepAlive", "Outcome", "Compact"
+    kinds = "Offer", "Get", "Scan", "Tail", "KeepAlive", "Outcome", "Compact", "Transact"
     assert before.keys() == {f"{kind}Request" for kind in kinds}
     assert before["OfferRequest"] == 7
     asyncio.run(under_asyncio())
