@@ -21,6 +21,7 @@ import pytest
 import trio
 
 from journal import recipes
+from journal.client import fences
 from journal.client.reads import Reads
 from journal.errors import JournalError
 from synod.testing.sim import determinism, guard, seeds
@@ -31,9 +32,9 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[3]
 TUTORIAL = (ROOT / "docs/tutorials/test-your-application.md").read_text()
-COUNTER, COUNTER_FIX, GUESTS, GUESTS_FIX = re.findall(
+COUNTER, COUNTER_FIX, GUESTS = re.findall(
     r"```python\n(.*?)```", TUTORIAL.split("## Find rare bugs in the simulator")[1], re.DOTALL
-)[:4]
+)[:3]
 [REGISTRATION] = re.findall(
     r"```python\n(.*?)```", (ROOT / "docs/reference/testing.md").read_text(), re.DOTALL
 )
@@ -66,25 +67,30 @@ def test_the_tutorials_blind_retry_fails_and_the_printed_command_repeats_it(tmp_
     first = report(["pytest", "test_counter.py"], "1")
     assert first[0].splitlines()[0] in TUTORIAL
     assert f"repeat it: {first[1]}\n" in TUTORIAL
-    assert re.search(r"replies to client-\d are lost|is paused|are delayed", first[0])
     lines = first[0].replace("HASHSEED=1", "HASHSEED=2").splitlines()
     again, shown = report(shlex.split(first[1]), "2")[0].splitlines(), seeds.FAULTS_SHOWN + 1
+    assert re.search(r"replies to client-\d are lost|is paused|are delayed", "\n".join(again))
     assert (again[0], again[-shown:]) == (lines[0], lines[-shown:])
     assert f"and {len(again) - len(lines) + 1} before these" in lines[-shown - 1]
 
 
-@pytest.mark.parametrize(
-    ("mistake", "fix", "seed"), [(COUNTER, COUNTER_FIX, 3), (GUESTS, GUESTS_FIX, 30)], ids=["retry", "lock"]
-)
-def test_a_seed_that_finds_a_tutorials_mistake_passes_with_its_fix(mistake, fix, seed):
-    assert seed <= seeds.SEEDS
-    with pytest.raises(SimulationFailed, match=f"seed {seed} failed: AssertionError"):
-        run_test_in(mistake, Simulator("pytest", seed=seed))
-    run_test_in(mistake + fix, Simulator("pytest", seed=seed))
+def test_the_seed_that_finds_the_tutorials_blind_retry_passes_with_its_fix():
+    simulator = Simulator("pytest", seed=int(re.search(r"--synod-seed=(\d+)", TUTORIAL)[1]))
+    with pytest.raises(SimulationFailed, match="failed: AssertionError"):
+        run_test_in(COUNTER, simulator)
+    run_test_in(COUNTER + COUNTER_FIX, simulator)
+
+
+def test_the_tutorials_guest_is_lost_only_without_the_locks_fence(monkeypatch):
+    simulator = Simulator("pytest", seed=30)
+    run_test_in(GUESTS, simulator)
+    monkeypatch.setattr(fences, "with_fences", lambda offer, _fences: offer)
+    with pytest.raises(SimulationFailed, match="failed: AssertionError"):
+        run_test_in(GUESTS, simulator)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("source", [COUNTER + COUNTER_FIX, GUESTS + GUESTS_FIX], ids=["retry", "lock"])
+@pytest.mark.parametrize("source", [COUNTER + COUNTER_FIX, GUESTS], ids=["retry", "lock"])
 def test_the_tutorials_fixes_pass_with_every_seed(source):
     run_test_in(source, simulate)
 
