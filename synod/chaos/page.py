@@ -105,6 +105,7 @@ def _facts(about: dict[str, Any], timeline: Timeline) -> str:
             (f"{counts.get('rejected', 0):,}", "rejected, each reason checked"),
             (f"{counts.get('unknown', 0):,}", "indeterminate"),
             _figure(counts.get("reads", 0), "read", " checked"),
+            _figure(counts.get("transactions", 0), "transaction", " checked"),
             _figure(counts.get("keep-alives", 0), "keep-alive", " checked"),
             (duration(percentile(latencies, 0.5)), "median latency"),
             (duration(percentile(latencies, 0.99)), "p99 latency"),

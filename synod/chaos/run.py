@@ -44,6 +44,7 @@ PROCESSES = (
     ("two", ("bank", "lists", "recipes", "recipes")),
     ("three", ("counters", "sets", "schedulers", "etcd")),
     ("four", ("leases", "leases", "tails")),
+    ("five", ("transact-trio", "transact-asyncio", "transact-threads")),
 )
 """The client processes, and the workload of each client in them."""
 EXTRA_S = 330.0

@@ -5,10 +5,12 @@ for anomalies; ``python -m synod.history FILE...`` runs the last two from the co
 ``docs/reference/history-format.md``. The checker shares no code with the journal under test.
 
 * ``record``, ``format``, ``client``: the recorder, the file format, and a client that records its operations.
-  ``calls`` records those of an application's own client.
-* ``load``, ``workloads``, ``etcd``: workloads. ``invariants``, ``placements``: invariants of the workloads'
-  keys and of the scheduler's keys.
-* ``check``, with ``model``, ``leases``, ``seen`` and ``tails``: the checker. ``report``: its results.
+  ``calls`` records those of an application's own client, and ``run_log`` the runs of its transactions.
+* ``load``, ``workloads``, ``etcd``, ``transactors``: workloads. ``shared_clients`` and ``drivers`` run the
+  last under trio, asyncio and threads.
+* ``invariants``, ``placements``: invariants of the workloads' keys and of the scheduler's keys.
+* ``check``, with ``model``, ``leases``, ``seen``, ``tails``, ``transactions`` and ``runs``: the checker.
+  ``report``: its results.
 """
 
 from __future__ import annotations

@@ -42,6 +42,7 @@ from journal.util.endpoints import parse_endpoints
 from synod.history.client import RecordingClient, TailRecorder
 from synod.history.etcd import Etcd
 from synod.history.record import Recorder
+from synod.history.shared_clients import RUNNERS, SharedClient
 from synod.history.workloads import WORKLOADS, Workload
 
 MIXED = "mixed"
@@ -162,6 +163,7 @@ class Mixed(Workload):
 
 
 ALL_WORKLOADS: dict[str, type[Workload]] = {MIXED: Mixed, **WORKLOADS, "etcd": Etcd}
+KINDS = (*ALL_WORKLOADS, *RUNNERS)
 
 
 def _random_timeouts(load: Load, seed: float) -> Callable[[], Timeout]:
@@ -222,7 +224,7 @@ class Load:
     tail: bool = True
     name: str = field(default="load")
     kinds: tuple[str, ...] = (MIXED,)
-    """Workload names from ``ALL_WORKLOADS``, assigned to the clients round-robin."""
+    """Workload names from ``KINDS``, assigned to the clients round-robin."""
     after: int = 0
     """The revision after which the tails start."""
     impatient: float = 0.0
@@ -249,6 +251,7 @@ async def run(
                 async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as stdin:
                     while await stdin.receive_some():
                         pass
+                stop.set()  # threads cannot be cancelled
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(wait_for_signal)
@@ -257,8 +260,14 @@ async def run(
             async with trio.open_nursery() as clients:
                 for number in range(load.clients):
                     name = f"{load.name}{number}"
-                    kind = ALL_WORKLOADS[load.kinds[number % len(load.kinds)]]
-                    clients.start_soon(_client, name, kind, endpoints, cluster, recorder, load, stop)
+                    kind = load.kinds[number % len(load.kinds)]
+                    if kind in RUNNERS:
+                        rng = random.Random(f"{load.seed}/{name}")
+                        shared = SharedClient(name, recorder, rng, load.workers, load.pause_s, stop.is_set)
+                        clients.start_soon(RUNNERS[kind], shared, endpoints, cluster)
+                    else:
+                        workload = ALL_WORKLOADS[kind]
+                        clients.start_soon(_client, name, workload, endpoints, cluster, recorder, load, stop)
             nursery.cancel_scope.cancel()
 
 
@@ -273,14 +282,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--pause-s", type=float, default=0.02)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--no-tail", action="store_true")
-    parser.add_argument("--kinds", default=MIXED, help=f"{', '.join(ALL_WORKLOADS)}; with commas")
+    parser.add_argument("--kinds", default=MIXED, help=f"{', '.join(KINDS)}; with commas")
     parser.add_argument("--after", type=int, default=0, help="revision after which the tails start")
     parser.add_argument("--impatient", type=float, default=0.0, help="fraction of offers that time out early")
     parser.add_argument("--first-op", type=int, default=0, help="offset of the operation numbers")
     parser.add_argument("--leashed", action="store_true", help="exit when standard input closes")
     o = parser.parse_args(arguments)
     kinds = tuple(o.kinds.split(","))
-    if unknown := [kind for kind in kinds if kind not in ALL_WORKLOADS]:
+    if unknown := [kind for kind in kinds if kind not in KINDS]:
         parser.error(f"--kinds: there is no kind {unknown[0]!r}")
     recorder = Recorder(o.file, first_op=o.first_op)
     load = Load(o.clients, o.workers, o.pause_s, o.seed, not o.no_tail, o.name, kinds, o.after, o.impatient)

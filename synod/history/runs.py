@@ -1,4 +1,4 @@
-"""Compares what one run of a transaction's function read with the reference model. PURE."""
+"""Compares what one run of a transaction's function read with the reference model."""
 
 from __future__ import annotations
 

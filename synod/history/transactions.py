@@ -1,4 +1,4 @@
-"""The checker's rules for ``transact``: what a function read and wrote must be strictly serializable. PURE.
+"""The checker's rules for ``transact``: what a function read and wrote must be strictly serializable.
 
 An offer's own conditions are ignored here, because a client that states them wrongly would pass by them. The
 offer only tells which commit belongs to which run.

@@ -15,6 +15,7 @@ recipes               a lock with two holders, a queue item lost or processed tw
 tails                 errors in short-lived filtered tails that start at random revisions
 etcd                  errors in etcd's transactions, reads and watches, on any node (``etcd.Etcd``)
 mixed                 all other operations, combined (``load.Mixed``)
+transact-…            errors in what a transaction's function sees, by each client (``transactors``)
 ====================  =======================================================================
 
 ``synod.history.invariants`` checks each workload's keys at every revision, in addition to the checker's

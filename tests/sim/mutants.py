@@ -17,6 +17,7 @@ from tests.sim import (
     planted_forwarding,
     planted_full_disks,
     planted_liveness,
+    planted_transactions,
     planted_turns,
 )
 from tests.sim.hunt import MUTANTS, Catch, cheap_witness, hunt, keep_witness
@@ -30,6 +31,7 @@ __all__ = [
     "planted_forwarding",
     "planted_full_disks",
     "planted_liveness",
+    "planted_transactions",
     "planted_turns",
 ]
 

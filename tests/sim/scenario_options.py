@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from tests.sim.options import Options
 
-DRAWN = ("lock", "quiet", "leases", "one_shots", "etcd", "long_folds", "queue")
+DRAWN = ("lock", "quiet", "leases", "one_shots", "etcd", "long_folds", "queue", "transactions")
 SHARE, FLEET_SHARE = 0.2, 0.02
 """The probability that a run includes a given scenario of ``DRAWN``, and the probability that it consists
 only of ``fleet``: a power loss on all nodes, which clients' leases must survive."""

@@ -15,6 +15,7 @@ from tests.sim.locks import run_contenders
 from tests.sim.one_shots import run_one_shots
 from tests.sim.reused_leases import run_reused_leases
 from tests.sim.scenario_options import scenarios_of
+from tests.sim.transactions import run_transactors
 from tests.sim.workload import run_queue, run_range_deleter
 from tests.sim.world import World
 
@@ -39,6 +40,7 @@ SCENARIOS: dict[str, Callable[[World, int], Awaitable[None]]] = {
     "long_folds": run_range_deleter,
     "queue": run_queue,
     "fleet": run_fleet,
+    "transactions": run_transactors,
 }
 
 

@@ -7,6 +7,8 @@ import pytest
 from tests.harness.sets import long
 from tests.sim.hunt import MUTANTS, Mutant, confirm, only, witnesses
 from tests.sim.mutants import main
+from tests.sim.planted_transactions import RULES
+from tests.sim.run import simulate
 
 IN_CI = (
     "a_half_installed_snapshot_is_taken_for_a_whole",
@@ -25,6 +27,15 @@ IN_CI = (
 def test_simulator_catches_the_planted_bug(name: str) -> None:
     caught = confirm(name)
     assert caught.seed, f"{name} got away within {MUTANTS[name].seeds} seeds: {caught.rule} {caught.text}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [*RULES])
+def test_each_rule_of_transactions_catches_the_bug_planted_for_it(name: str) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        MUTANTS[name].plant(patch)
+        result = simulate(MUTANTS[name].options(witnesses()[name]))
+    assert RULES[name].name in result.details
 
 
 def test_every_planted_bug_has_a_recorded_seed() -> None:
