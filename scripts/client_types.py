@@ -3,7 +3,8 @@
 from typing import assert_type
 
 from journal import aio, recipes, sync
-from journal.client import TailMessage
+from journal.client import TailMessage, Transaction
+from journal.commits import Commit
 from journal.versions import Record
 
 
@@ -20,3 +21,15 @@ async def awaiting(journal: aio.AsyncJournal) -> None:
     async with recipes.lock(journal, b"a") as held, journal.tail() as tail:
         assert_type(held, recipes.Held)
         assert_type(await anext(tail), TailMessage)
+
+
+async def consuming(blocking: sync.SyncJournal, awaiting: aio.AsyncJournal) -> None:
+    def plain(transaction: sync.SyncTransaction, commit: Commit) -> None:
+        assert_type(commit.changes[0].previous, bytes | None)
+
+    async def coroutine(transaction: Transaction, commit: Commit) -> None:
+        pass
+
+    recipes.consume(blocking, b"a", plain)
+    await recipes.consume(awaiting, b"a", coroutine, previous=True)
+    await recipes.consume(awaiting, b"a", plain)  # type: ignore[arg-type]

@@ -10,7 +10,8 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
-from journal.client import Journal
+from journal.client import Journal, Transaction
+from journal.client.facade import Facade
 
 if TYPE_CHECKING:
     from journal.aio import AsyncJournal
@@ -44,6 +45,17 @@ class Block(Protocol[P, T]):
     ) -> AbstractContextManager[T]: ...
 
 
+def check_client(journal: object) -> None:
+    if not isinstance(journal, Journal | Facade):
+        raise TypeError(f"a recipe expected a client from connect, got {type(journal).__name__}")
+
+
+def transaction_of(target: object) -> Transaction | None:
+    """Return ``target`` if it is a transaction, or the one that a ``SyncTransaction`` wraps."""
+    transaction = getattr(target, "_transaction", target)
+    return transaction if isinstance(transaction, Transaction) else None
+
+
 def call[**P, T](recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> Call[P, T]:
     """Make a coroutine function for the trio client callable with the asyncio and blocking clients too."""
 
@@ -51,6 +63,7 @@ def call[**P, T](recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T
     def either(journal: Journal | AsyncJournal | SyncJournal, *args: Any, **kwargs: Any) -> Any:
         if isinstance(journal, Journal):
             return recipe(journal, *args, **kwargs)
+        check_client(journal)
         return journal.call(recipe, *args, **kwargs)
 
     return cast("Call[P, T]", either)
@@ -64,6 +77,7 @@ def block[**P, T](recipe: Callable[Concatenate[Journal, P], AsyncIterator[T]]) -
     def either(journal: Journal | AsyncJournal | SyncJournal, *args: Any, **kwargs: Any) -> Any:
         if isinstance(journal, Journal):
             return manager(journal, *args, **kwargs)
+        check_client(journal)
         return journal.hold(manager, *args, **kwargs)
 
     return cast("Block[P, T]", either)
