@@ -2,9 +2,9 @@
 
 A replica always shows the key space at exactly one revision, ``revision``: commits are applied
 atomically, and a new snapshot (after the history it needed was compacted) replaces the old copy
-in one step. If another cluster replaces the one that it follows, the replica stops, and each read
-raises ``WrongCluster``, because the copy no longer describes anything. Reads are ordinary function
-calls. To read your own write, wait for its revision first:
+in one step. A replica that has stopped would be stale for ever, so its reads and waits raise: ``Unavailable``
+after its block, or its tail's error, such as ``WrongCluster`` if the cluster was replaced. Reads are ordinary
+function calls. To read your own write, wait for its revision first:
 
 .. code-block:: python
 
@@ -16,6 +16,7 @@ calls. To read your own write, wait for its revision first:
 
 from __future__ import annotations
 
+import inspect
 import logging
 import threading
 from collections.abc import Callable, Iterator
@@ -26,13 +27,18 @@ from sortedcontainers import SortedDict
 from journal.client.tails import SnapshotPage, Tail
 from journal.commits import Commit
 from journal.connection import TailMessage
-from journal.errors import InvalidRequest, JournalError, Unavailable, WrongCluster
+from journal.errors import InvalidRequest, JournalError, Unavailable
 from journal.types import Revision
 from journal.versions import Record
 
 log = logging.getLogger("journal.client.replica")
 
 Listener = Callable[[bytes, Record | None], None]
+
+
+def check_listener(listener: object) -> None:
+    if not callable(listener) or inspect.iscoroutinefunction(listener):
+        raise TypeError(f"subscribe expected a plain function, got {listener!r}")
 
 
 class Replica:
@@ -47,32 +53,38 @@ class Replica:
         self._loading: SortedDict | None = None
         self._ready = False
         self._failed: JournalError | None = None
-        self._replaced: WrongCluster | None = None
+        self._updates = 0
         self._revision_waiters = trio.lowlevel.ParkingLot()
         self._listeners: dict[object, Listener] = {}
 
     # -- reads ----------------------------------------------------------------------
 
     def get(self, key: bytes) -> Record | None:
-        """Return the record of ``key``, or None. Raises ``WrongCluster`` if the cluster was replaced."""
-        if self._replaced is not None:
-            raise self._replaced
-        record: Record | None = self._records.get(key)
-        if record is None and not isinstance(key, bytes | memoryview):
+        """Return the record of ``key``; None if it is absent, or not among the replica's keys. All reads
+        raise ``Unavailable`` after the replica's block, and ``WrongCluster`` if the cluster was replaced."""
+        self._check_running()
+        if not isinstance(key, bytes | memoryview):
             raise InvalidRequest("key", f"must be bytes, not {type(key).__name__}")
+        record: Record | None = self._records.get(key)
         return record
 
     def scan(
         self, start: bytes = b"", end: bytes = b"", *, reverse: bool = False
     ) -> Iterator[tuple[bytes, Record]]:
         """Yield (key, record) for start <= key < end, in order or in ``reverse``. Do not await while
-        iterating. Raises ``WrongCluster`` if another cluster has replaced the client's."""
-        if self._replaced is not None:
-            raise self._replaced
+        iterating: if the copy changes meanwhile, this raises ``RuntimeError``."""
+        self._check_running()
+        for name, bound in (("start", start), ("end", end)):
+            if not isinstance(bound, bytes):
+                raise InvalidRequest(name, f"must be bytes, not {type(bound).__name__}")
+        updates = self._updates
         for key in self._records.irange(start, end or None, inclusive=(True, False), reverse=reverse):
             yield key, self._records[key]
+            if self._updates != updates:
+                raise RuntimeError("the replica changed during a scan: iterate over list(replica.scan())")
 
     def __len__(self) -> int:
+        self._check_running()
         return len(self._records)
 
     def __contains__(self, key: bytes) -> bool:
@@ -85,9 +97,9 @@ class Replica:
 
     async def wait_for(self, revision: int) -> None:
         """Return once the copy is at ``revision`` or later. Raises the tail's error if it has failed."""
+        self._check_running()
         while self.revision < revision or not self._ready:
-            if self._failed is not None:
-                raise self._failed
+            self._check_running()
             await self._revision_waiters.park()
 
     async def wait_ready(self) -> None:
@@ -103,11 +115,20 @@ class Replica:
         """Call ``listener(key, record)`` for each change (None: deleted); return a function to unsubscribe.
 
         It is called after a commit was applied, when the replica is at that commit's revision. A new snapshot
-        is reported as the equivalent changes. It must not block.
+        is reported as the equivalent changes. It must not block, and cannot be async. If it raises, then
+        under trio the client's block ends with that error; the other clients report it, and go on.
         """
+        self._check_running()
+        check_listener(listener)
         token = object()
         self._listeners[token] = listener
         return lambda: self._listeners.pop(token, None) and None
+
+    def _check_running(self) -> None:
+        if self._failed is not None:
+            raise self._failed.with_traceback(None)
+        if self._tail._has_ended:
+            raise Unavailable("the replica is closed")
 
     # -- updates from the tail ------------------------------------------------------
 
@@ -126,8 +147,6 @@ class Replica:
         except JournalError as error:
             log.warning("replica stopped at revision %d: %s", self.revision, error)
             self._failed = error
-            if isinstance(error, WrongCluster):
-                self._replaced = error
         finally:
             self._failed = self._failed or Unavailable("the replica is closed")
             self._revision_waiters.unpark_all()
@@ -141,6 +160,7 @@ class Replica:
             old, self._records, self._loading = self._records, self._loading, None
             self.revision = page.revision
             self._ready = True
+            self._updates += 1
             if self._listeners:
                 for key in old.keys() - self._records.keys():
                     self._notify(key, None)
@@ -150,6 +170,7 @@ class Replica:
 
     def _apply(self, commit: Commit) -> None:
         revision = self.revision = commit.revision
+        self._updates += 1
         for key, value, lease in commit.changes:
             if value is None:
                 self._records.pop(key, None)

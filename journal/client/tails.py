@@ -34,6 +34,7 @@ from journal.client.router import FAILOVER_ERRORS, AttemptTimeout, Router
 from journal.commits import interest
 from journal.connection import LINEARIZABLE, CanRenew, TailMessage, at_least
 from journal.errors import (
+    InvalidRequest,
     JournalError,
     Overloaded,
     ProtocolViolation,
@@ -84,6 +85,8 @@ class Tail[E: TailMessage | SnapshotPage]:
         keys: Sequence[bytes] = (),
         previous: bool = False,
     ) -> None:
+        if after is not None and not (isinstance(after, int) and after >= 0):
+            raise InvalidRequest("after", f"expected a revision or None, got {after!r}")
         self.revision = Revision(0)
         """The last revision delivered, by iteration or by ``commits``. Resume after it."""
         self.current = Revision(0)
@@ -100,6 +103,9 @@ class Tail[E: TailMessage | SnapshotPage]:
         self._send, self._receive = trio.open_memory_channel[TailMessage | SnapshotPage](1)
         self._arrived: deque[TailMessage | SnapshotPage] = deque()
         self._commits_taken = 0  # from the first message in ``_arrived``
+        self._is_receiving = False
+        self._other_receivers = trio.lowlevel.ParkingLot()
+        self._has_ended = False
         self._error: JournalError | None = None
         self._advanced_at = -math.inf
         self._target = Revision(0)
@@ -112,7 +118,7 @@ class Tail[E: TailMessage | SnapshotPage]:
 
     async def __anext__(self) -> E:
         """Return the next message. Raises ``RevisionCompacted`` (only without ``snapshot``),
-        ``RevisionInFuture``, ``WrongCluster``, or ``Unavailable`` once the client is closed."""
+        ``RevisionInFuture``, ``WrongCluster``, or ``Unavailable`` once the tail's block has ended."""
         while (message := self.take()) is None:
             await self.arrival()
         return message
@@ -122,11 +128,17 @@ class Tail[E: TailMessage | SnapshotPage]:
 
     async def arrival(self) -> None:
         """Wait until a message is available to ``take``. Raises the same errors as iteration."""
+        while self._is_receiving:  # two tasks that received at once could store their messages out of order
+            await self._other_receivers.park()
         if not self._arrived:
+            self._is_receiving = True
             try:
                 self._arrived.append(await self._receive.receive())
             except trio.EndOfChannel:
                 raise self._error or Unavailable("the tail is closed") from self._error
+            finally:
+                self._is_receiving = False
+                self._other_receivers.unpark_all()
 
     def take_in(self) -> None:
         """Non-blocking ``arrival``: if a message was received, make it available to ``take``. Do not call
@@ -140,6 +152,7 @@ class Tail[E: TailMessage | SnapshotPage]:
 
     def take(self) -> E | None:
         """Return the next message, or None if none has arrived. Omits commits that ``take_commit`` took."""
+        self._check_open()
         if not self._arrived:
             return None
         message = self._arrived.popleft()
@@ -155,9 +168,11 @@ class Tail[E: TailMessage | SnapshotPage]:
 
     def take_commit(self) -> Commit | None:
         """Return the next commit if it has arrived, else None."""
+        self._check_open()
         while self._arrived:
             message = self._arrived[0]
-            assert isinstance(message, TailMessage), "a tail with a snapshot is read message by message"
+            if isinstance(message, SnapshotPage):
+                raise InvalidRequest("snapshot", "commits() cannot deliver a snapshot: iterate over the tail")
             if not message.commits:
                 self.take()
                 continue
@@ -175,8 +190,16 @@ class Tail[E: TailMessage | SnapshotPage]:
         return bool(self._arrived) or self._receive.statistics().current_buffer_used > 0
 
     def commits(self) -> Commits:
-        """Iterate over the commits one by one. Do not use this on a tail opened with ``snapshot=True``."""
+        """Iterate over the commits one by one. Raises ``InvalidRequest`` when it meets a snapshot."""
         return Commits(self)
+
+    def _end(self) -> None:
+        """Deliver nothing more, not even the messages that have arrived."""
+        self._has_ended = True
+
+    def _check_open(self) -> None:
+        if self._has_ended:
+            raise Unavailable("the tail is closed")
 
     # -- the reader -----------------------------------------------------------------
 
@@ -196,6 +219,9 @@ class Tail[E: TailMessage | SnapshotPage]:
                     await self._stream_from_home()
             except JournalError as error:
                 self._error = error
+            except trio.Cancelled:
+                self._end()
+                raise
 
     async def _stream_from_home(self) -> None:
         """Stream from the node that serves reads until it fails or reads move, then prepare to resume."""

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from journal.client import Journal, OfferRejected
-from journal.errors import InvalidRequest, RevisionCompacted
+from journal.client.fences import unfenced
+from journal.errors import RevisionCompacted
 from journal.offers import Offer, Put
+from journal.recipes.arguments import check_bytes, check_positive, check_timeout
 from journal.recipes.decorators import block, call
 from journal.recipes.locks import TTL_S
 from journal.recipes.waiting_lines import (
@@ -48,20 +51,30 @@ async def wait_for(
     """Return the record of ``key`` (None: absent) as soon as ``condition(record)`` holds.
 
     ``condition`` is called for the current record and for every later one, however short-lived. It must not
-    block or call the client. Raises ``NotInTime``.
+    block or call the client, and cannot be async. Raises ``NotInTime``.
     """
+    check_bytes("key", key)
+    check_timeout(timeout_s)
     with wait_limit(timeout_s, f"{key!r} did not meet the condition"):
         while True:
             reply = await journal.get_many([key], timeout_s=None)
-            if condition(reply.records[0]):
+            if _holds(condition, reply.records[0]):
                 return reply.records[0]
             await cancel_if_nonblocking()
             with suppress(RevisionCompacted):  # the changes since the read were compacted: read again
                 async with journal.tail(reply.revision, keys=[key]) as tail:
                     async for commit in tail.commits():
                         record = await journal.get(key, at=commit.revision, timeout_s=None)
-                        if condition(record):
+                        if _holds(condition, record):
                             return record
+
+
+def _holds(condition: Callable[[Record | None], bool], record: Record | None) -> bool:
+    result: object = condition(record)
+    if inspect.iscoroutine(result):  # which would count as true
+        result.close()
+        raise TypeError("wait_for expected a plain function as its condition, got an async function")
+    return bool(result)
 
 
 @call
@@ -80,8 +93,9 @@ async def double_barrier(
     A party that dies is not waited for. An exception in the block exits immediately. ``timeout_s`` limits the
     wait to enter; raises ``NotInTime``. The barrier can be reused at any time, by the same or other clients.
     """
-    if parties < 1:
-        raise InvalidRequest("parties", f"{parties} is below 1")
+    check_bytes("name", name)
+    check_positive("parties", parties)
+    check_timeout(timeout_s)
     async with journal.lease(ttl_s) as lease:
         with wait_limit(timeout_s, f"{parties} parties did not arrive at {name!r}"):
             own = await join_line(journal, name, Line.BARRIER, lease)
@@ -107,7 +121,7 @@ async def _wait_for_group(journal: Journal, name: bytes, own: Held, parties: int
             await changed(journal, revision, keys=[own.key])
             continue
         puts = tuple([Put(key, own.key, record.lease) for key, record in waiting])
-        with suppress(OfferRejected):  # another party has grouped them, or one of them has left
+        with unfenced(), suppress(OfferRejected):  # another party has grouped them, or one of them has left
             await journal.offer(Offer(puts, expect=tuple([(key, record.mod) for key, record in waiting])))
 
 
@@ -120,5 +134,6 @@ async def _wait_for_group_to_finish(journal: Journal, name: bytes, own: Held, gr
         if keys in ([], [own.key]):
             return
         if keys[0] != own.key:
-            await journal.delete(own.key)
+            with unfenced():
+                await journal.delete(own.key)
         await changed(journal, revision, keys=[keys[-1] if keys[0] == own.key else keys[0]])

@@ -12,6 +12,7 @@ import msgpack
 import trio
 
 from journal.client import Journal, OfferRejected
+from journal.client.fences import unfenced
 from journal.client.journal import CLOSE_TIMEOUT_S
 from journal.errors import InvalidRequest, JournalError, RevisionCompacted
 from journal.offers import Adjust, Delete, Mutation, Offer, Put, Reason
@@ -140,7 +141,7 @@ def _is_failure(error: BaseException) -> bool:
 @contextmanager
 def _cleaning_up() -> Iterator[None]:
     """Shield a block's writes for a short time. If they fail, the item fares as if its consumer had died."""
-    with trio.move_on_after(CLOSE_TIMEOUT_S, shield=True), suppress(JournalError):
+    with trio.move_on_after(CLOSE_TIMEOUT_S, shield=True), unfenced(), suppress(JournalError):
         yield
 
 
@@ -204,7 +205,8 @@ async def _next_item(journal: Journal, name: bytes, place: Held, attempts_max: i
                 raise lost(place)
             await changed(journal, revision, (name + b"/item/", name + b"/taken/"), keys=[place.key])
         elif attempts_max is not None and item.attempts >= attempts_max:  # its last consumer died
-            await _move_to_dead_letters(journal, place, item)
+            with unfenced():
+                await _move_to_dead_letters(journal, place, item)
         else:
             return item
 
