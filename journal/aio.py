@@ -20,10 +20,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
-from journal.client.caller import Signal
 from journal.client.facade import Awaiting, Facade, ReplicaFacade, TailFacade
 from journal.client.journal import DEFAULT, Timeout
 from journal.client.portal import Block, Inbox, Portal, Settings
+from journal.client.turns import Signal
 from journal.connection import LINEARIZABLE, Consistency, ScanReply, TailMessage
 
 if TYPE_CHECKING:

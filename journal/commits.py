@@ -97,7 +97,7 @@ EVERYTHING: Final = Interest()
 
 def interest(prefixes: Sequence[bytes], keys: Sequence[bytes] = ()) -> Interest:
     """Return a tail's filter for ``prefixes`` and exact ``keys`` (none: all). Raises ``InvalidRequest``."""
-    prefixes, keys = _list_of_bytes("prefixes", prefixes), _list_of_bytes("keys", keys)
+    prefixes, keys = list_of_bytes("prefixes", prefixes), list_of_bytes("keys", keys)
     if b"" in keys:
         raise InvalidRequest(f"keys[{list(keys).index(b'')}]", "must not be empty")
     if not keys:
@@ -108,7 +108,8 @@ def interest(prefixes: Sequence[bytes], keys: Sequence[bytes] = ()) -> Interest:
     return Interest(kept, frozenset([key for key in keys if not key.startswith(kept)]))
 
 
-def _list_of_bytes(name: str, given: Any) -> list[bytes]:
+def list_of_bytes(name: str, given: Any) -> list[bytes]:
+    """Return the argument ``name`` as a list of bytes. Raises ``InvalidRequest``."""
     if given and isinstance(given, (bytes, str)):
         raise InvalidRequest(name, f"must be a list of bytes, not {type(given).__name__}")
     keys = list(given)

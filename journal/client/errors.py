@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from journal.errors import JournalError
 
 if TYPE_CHECKING:
-    from journal.client.transactions import Transaction
     from journal.offers import Rejected, Verdict
 
 
@@ -39,8 +38,8 @@ class OfferUnknown(JournalError):
 
     _settlement: object = None
     """Keeps the outcome in its client for as long as this error exists."""
-    _run: tuple[Transaction, Any] | None = None
-    """The run of ``transact`` that made the offer, and its function's result."""
+    _result_at: Callable[[int], Any] | None = None
+    """If ``transact`` made the offer: returns its result, given the revision of the commit."""
 
     def __init__(self, offer_id: OfferId, why: str) -> None:
         super().__init__(f"the outcome of offer {offer_id} is unknown, and it may still be committed: {why}")
@@ -49,7 +48,7 @@ class OfferUnknown(JournalError):
     def __reduce__(self) -> tuple[object, ...]:
         *create, _state = super().__reduce__()
         return *create, {
-            name: value for name, value in vars(self).items() if name not in ("_settlement", "_run")
+            name: value for name, value in vars(self).items() if name not in ("_settlement", "_result_at")
         }
 
 

@@ -7,8 +7,7 @@ end its lease. So a key's deadline is rounded up, by at most ``1 / STEPS_PER_TTL
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Mapping
 
 import trio
 
@@ -20,8 +19,8 @@ from journal.limits import FOLD_LEASE_KEYS_MAX, LEASE_TTL_MS_MAX
 from journal.offers import LeaseGrant, Offer, Put, Reason
 from journal.types import Revision
 
-if TYPE_CHECKING:
-    from journal.client.journal import Journal
+Submit = Callable[..., Awaitable[Revision]]
+"""``Journal.offer``."""
 
 STEPS_PER_TTL = 64
 LEASE_KEYS_MAX = FOLD_LEASE_KEYS_MAX // 10
@@ -54,11 +53,12 @@ class _SharedLease:
 class Expiry:
     """The leases that a client's puts with a TTL currently share, by deadline."""
 
-    def __init__(self) -> None:
+    def __init__(self, new_lease: Callable[[], int]) -> None:
+        self._new_lease = new_lease
         self._leases: dict[float, _SharedLease] = {}
 
     async def offer(
-        self, journal: Journal, offer: Offer, ttls: Mapping[int, float], timeout_s: float | None
+        self, submit: Submit, offer: Offer, ttls: Mapping[int, float], timeout_s: float | None
     ) -> Revision:
         """Commit ``offer``, with the put at each index of ``ttls`` bound to a lease for that many seconds."""
         for _ in range(ATTEMPTS_MAX):
@@ -66,10 +66,10 @@ class Expiry:
             for index, ttl_s in ttls.items():
                 put = mutations[index]
                 assert isinstance(put, Put)
-                leases.add(lease := await self._lease(journal, now, ttl_s, timeout_s))
+                leases.add(lease := await self._lease(submit, now, ttl_s, timeout_s))
                 mutations[index] = put._replace(lease=lease)
             try:
-                return await journal.offer(offer._replace(mutations=tuple(mutations)), timeout_s=timeout_s)
+                return await submit(offer._replace(mutations=tuple(mutations)), timeout_s=timeout_s)
             except OfferRejected as rejected:
                 gone = rejected.receipt.actual
                 if rejected.receipt.reason is not Reason.LEASE or gone not in leases:
@@ -77,7 +77,7 @@ class Expiry:
                 self._leases = {when: shared for when, shared in self._leases.items() if shared.id != gone}
         raise Unavailable("the offer was not committed: its TTL passed before it reached the journal")
 
-    async def _lease(self, journal: Journal, now: float, ttl_s: float, timeout_s: float | None) -> int:
+    async def _lease(self, submit: Submit, now: float, ttl_s: float, timeout_s: float | None) -> int:
         """Return a lease for one more key, which ends no sooner than ``ttl_s`` after ``now``."""
         deadline = rounded_deadline(now, ttl_s)
         with trio.move_on_after(math.inf if timeout_s is None else timeout_s) as waiting:
@@ -88,9 +88,9 @@ class Expiry:
                 await shared.grant_ended.wait()
             waiting.deadline = math.inf
             self._leases = {when: shared for when, shared in self._leases.items() if shared.open_until >= now}
-            shared = self._leases[deadline] = _SharedLease(journal._router.new_lease(), deadline - ttl_s)
+            shared = self._leases[deadline] = _SharedLease(self._new_lease(), deadline - ttl_s)
             try:
-                await _grant(journal, shared.id, deadline - now, timeout_s)
+                await _grant(submit, shared.id, deadline - now, timeout_s)
                 shared.is_granted, shared.keys = True, 1
                 return shared.id
             finally:
@@ -100,10 +100,10 @@ class Expiry:
         raise Unavailable(f"the offer was not committed: no lease for its TTL within {timeout_s:g} s")
 
 
-async def _grant(journal: Journal, lease: int, ttl_s: float, timeout_s: float | None) -> None:
+async def _grant(submit: Submit, lease: int, ttl_s: float, timeout_s: float | None) -> None:
     grant = LeaseGrant(lease, min(math.ceil(ttl_s * 1000), LEASE_TTL_MS_MAX))
     try:
         with unfenced():
-            await journal.offer(Offer((grant,)), timeout_s=timeout_s)
+            await submit(Offer((grant,)), timeout_s=timeout_s)
     except OfferUnknown as unknown:  # of the grant, which the caller must not take for its put
         raise Unavailable("the offer was not committed: no lease for its TTL was granted") from unknown

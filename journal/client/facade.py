@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 import trio
 
+from journal.client.caller import Caller
 from journal.client.journal import Journal, Timeout
 from journal.client.portal import Portal
 from journal.client.reads import Pages, Reads
@@ -178,10 +179,11 @@ class Facade:
         replica: ReplicaFacade | None,
         timeout_s: Timeout,
     ) -> Coroutine[Any, Any, T]:
-        thread = self._portal.thread
+        portal, thread = self._portal, self._portal.thread
         thread.check_usable()
+        scan = partial(portal.run, thread, thread.journal._reads.scan)
         return thread.journal._transact(
-            self._portal,
+            Caller(portal.get, scan, portal.offer, portal._offer_expiring, portal.signal, thread.turns),
             function,
             original=original,
             label=label,

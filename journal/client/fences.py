@@ -12,10 +12,12 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 from journal.client.errors import LeaseLost
+from journal.connection import LINEARIZABLE
 from journal.offers import Offer, Reason, Rejected, Verdict
 
 if TYPE_CHECKING:
-    from journal.client.journal import Journal
+    from journal.client.reads import Reads
+    from journal.client.submitter import Submitter
     from journal.errors import JournalError
     from journal.versions import Record
 
@@ -23,8 +25,8 @@ if TYPE_CHECKING:
 class Fence:
     """The condition that the key of a held lock is unchanged."""
 
-    def __init__(self, journal: Journal, name: bytes, key: bytes, token: int, lease: int) -> None:
-        self.client = journal._submitter.client
+    def __init__(self, client: bytes, name: bytes, key: bytes, token: int, lease: int) -> None:
+        self.client = client
         self.name = name
         self.key = key
         self.token = token
@@ -82,9 +84,9 @@ def unfenced() -> Iterator[None]:
         LIFTED.reset(token)
 
 
-def fences_of(journal: Journal) -> list[Fence]:
-    """Return the fences on the current task's writes through ``journal``."""
-    lifted, client = LIFTED.get(), journal._submitter.client
+def fences_of(client: bytes) -> list[Fence]:
+    """Return the fences on the current task's writes through the client with this id."""
+    lifted = LIFTED.get()
     return [fence for fence in FENCES.get() if fence.client == client and fence not in lifted]
 
 
@@ -104,15 +106,17 @@ def failed_fence(offer: Offer, fences: Sequence[Fence], result: Verdict | Journa
     return None
 
 
-async def offer_fenced(journal: Journal, offer: Offer, timeout_s: float | None) -> Verdict | JournalError:
+async def offer_fenced(
+    submitter: Submitter, reads: Reads, offer: Offer, timeout_s: float | None
+) -> Verdict | JournalError:
     """Submit ``offer`` under the current task's fences. Raises ``LeaseLost`` if one of them fails."""
-    fences = fences_of(journal)
+    fences = fences_of(submitter.client)
     while True:
-        result = await journal._submitter.offer(with_fences(offer, fences), timeout_s)
+        result = await submitter.offer(with_fences(offer, fences), timeout_s)
         if (fence := failed_fence(offer, fences, result)) is None:
             return result
         assert isinstance(result, Rejected)
-        record = await journal.get(fence.key, timeout_s=timeout_s) if result.revision else None
+        record = await reads.get(fence.key, None, LINEARIZABLE, timeout_s) if result.revision else None
         if record is None or not fence.is_held(record):
             raise fence.loss()
         fence.revision = record.mod

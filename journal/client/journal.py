@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Literal, overload
 import trio
 
 from journal.client.background import Background
-from journal.client.caller import TrioCaller
+from journal.client.caller import Caller, trio_signal
 from journal.client.config import ClientConfig
 from journal.client.errors import OfferId, OfferRejected, OfferUnknown
 from journal.client.expiry import Expiry, check_ttl
@@ -41,6 +41,7 @@ from journal.client.transacting import Transactor, resolve
 from journal.client.transactions import Transaction
 from journal.client.turns import Turns
 from journal.client.vault import call_node_with_keys
+from journal.commits import list_of_bytes
 from journal.connection import (
     LINEARIZABLE,
     Connection,
@@ -106,7 +107,7 @@ class Journal:
         self._submitter = Submitter(router)
         self._transact = Transactor(router).transact
         self._turns = Turns()
-        self._expiry = Expiry()
+        self._expiry = Expiry(router.new_lease)
 
     @property
     def credentials(self) -> Credentials | None:
@@ -130,7 +131,9 @@ class Journal:
         Inside a lock's block, raises ``LeaseLost`` if the lock is no longer held.
         """
         if FENCES.get():
-            return revision_of(await offer_fenced(self, offer, self._timeout(timeout_s)))
+            return revision_of(
+                await offer_fenced(self._submitter, self._reads, offer, self._timeout(timeout_s))
+            )
         return revision_of(await self._submitter.offer(offer, self._timeout(timeout_s)))
 
     async def offer_many(self, offers: Sequence[Offer], *, timeout_s: Timeout = DEFAULT) -> list[Verdict]:
@@ -140,7 +143,7 @@ class Journal:
         another, wait for that one's verdict first. Raises ``OffersUnresolved``, which holds each outcome, if
         some have no verdict. Inside the block of a lock that is lost, each is rejected (``EXPECT``).
         """
-        if fences := fences_of(self):
+        if fences := fences_of(self._submitter.client):
             offers = [with_fences(offer, fences) for offer in offers]
         return await self._submitter.offer_many(offers, self._timeout(timeout_s))
 
@@ -167,7 +170,7 @@ class Journal:
         return await self._offer_expiring(offer, {0: ttl_s}, timeout_s)
 
     async def _offer_expiring(self, offer: Offer, ttls: Mapping[int, float], timeout_s: Timeout) -> Revision:
-        return await self._expiry.offer(self, offer, ttls, self._timeout(timeout_s))
+        return await self._expiry.offer(self.offer, offer, ttls, self._timeout(timeout_s))
 
     async def delete(self, key: bytes, *, label: str = "", timeout_s: Timeout = DEFAULT) -> Revision:
         """Delete ``key`` unconditionally. Raises the same errors as ``offer``."""
@@ -233,9 +236,12 @@ class Journal:
         stale ones, so the function must have no side effects. A client's transactions that update the same
         keys take turns. With a ``replica`` of this client, the first run reads from that, with no round trip.
         """
-        timeout = self._timeout(timeout_s)
+        reads, timeout = self._reads, self._timeout(timeout_s)
+        caller = Caller(
+            reads.batcher.get, reads.scan, self.offer, self._offer_expiring, trio_signal, self._turns
+        )
         return await self._transact(
-            TrioCaller(self), function, original=function, label=label, replica=replica, timeout_s=timeout
+            caller, function, original=function, label=label, replica=replica, timeout_s=timeout
         )
 
     # -- reads --------------------------------------------------------------------------
@@ -261,7 +267,9 @@ class Journal:
         timeout_s: Timeout = DEFAULT,
     ) -> GetReply:
         """Return the records of ``keys``, in order, at one revision. Raises the same errors as ``get``."""
-        return await self._reads.get_many(keys, at, consistency, self._timeout(timeout_s))
+        return await self._reads.get_many(
+            list_of_bytes("keys", keys), at, consistency, self._timeout(timeout_s)
+        )
 
     async def scan(
         self,
@@ -528,6 +536,7 @@ class Journal:
     async def statuses(self, *, timeout_s: Timeout = DEFAULT) -> dict[str, NodeStatus | JournalError]:
         """Return the status of every known node by endpoint, or the error that its request raised."""
         results: dict[str, NodeStatus | JournalError] = {}
+        timeout_s = self._timeout(timeout_s)
 
         async def ask(endpoint: str) -> None:
             try:
@@ -602,7 +611,11 @@ class Journal:
     def _timeout(self, timeout_s: Timeout) -> float | None:
         if isinstance(timeout_s, _Default):
             return self.fleet.scaled_ttl_s(self._router.config.timeout_s)
-        return timeout_s
+        if timeout_s is None:
+            return None
+        if not isinstance(timeout_s, int | float) or math.isnan(timeout_s):
+            raise InvalidRequest("timeout_s", f"expected seconds or None, got {timeout_s!r}")
+        return max(timeout_s, 0)
 
 
 class connect(AbstractAsyncContextManager[Journal]):

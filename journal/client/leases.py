@@ -97,6 +97,8 @@ class Lease:
         while not self.sure:
             if self.is_lost:
                 raise self.loss()
+            if self._keep_alive_scope.cancel_called:
+                raise LeaseLost(self.id, why="its block has ended")
             await self._renewed.park()
         self._cancels_when_unsure = True
         self.scope.deadline = self.sure_until
@@ -200,6 +202,7 @@ class Lease:
     def release(self) -> None:
         """Stop sending keep-alives, so that the lease expires unless it is revoked first."""
         self._keep_alive_scope.cancel()
+        self._renewed.unpark_all()
 
 
 def checked_ttl_ms(ttl_s: float) -> int:

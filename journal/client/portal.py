@@ -32,14 +32,13 @@ from typing import TYPE_CHECKING, Any, TypedDict
 import outcome
 import trio
 
-from journal.client.caller import Signal
 from journal.client.errors import LeaseLost
 from journal.client.fences import FENCES, LIFTED, Fence, add_fence, remove_fence
 from journal.client.get_batching import QueuedGet, Result, Terms
 from journal.client.journal import DEFAULT, Journal, Timeout, connect, revision_of
 from journal.client.leases import CANCELLING_LEASES, Lease
 from journal.client.pending import Waiter
-from journal.client.turns import Turns
+from journal.client.turns import Signal, Turns
 from journal.connection import Connector, Consistency, GetReply, NotSent
 from journal.errors import InvalidRequest, JournalError
 from journal.offers import Offer, Verdict
@@ -279,11 +278,7 @@ class Portal(ABC):
 
     @abstractmethod
     def signal(self, timeout_s: float | None = None) -> Signal:
-        """Like ``Caller.signal``. Any thread may call ``wake``, once."""
-
-    @property
-    def turns(self) -> Turns:
-        return self.thread.turns
+        """Return a signal that any thread may wake. Its wait also ends after ``timeout_s``."""
 
     def caller(self) -> object:
         """Return the current asyncio task, if any, to tell the task in a ``with`` block from its children."""

@@ -43,6 +43,12 @@ AT_LEADER = Consistency(Level.AT_LEAST)
 barrier, and from the leader if it is known. There a read is least likely to be stale, or to have to wait."""
 
 
+def check_key(key: bytes, name: str = "key") -> None:
+    """Raise ``InvalidRequest`` unless the argument ``name`` is bytes."""
+    if not isinstance(key, bytes):
+        raise InvalidRequest(name, f"must be bytes, not {type(key).__name__}")
+
+
 def check_limit(limit: int | None) -> None:
     """Raise ``InvalidRequest`` unless ``limit`` is a scan's number of keys, or None."""
     if limit is not None and (not isinstance(limit, int) or limit < 0):
@@ -78,6 +84,7 @@ class Reads:
         self, key: bytes, at: int | None, consistency: Consistency, timeout_s: float | None
     ) -> Record | None:
         """Return the record of ``key``. The request may be batched with other gets."""
+        check_key(key)
         return (await self.batcher.get([key], at, self._level(None, consistency), timeout_s)).records[0]
 
     async def get_many(
@@ -115,6 +122,8 @@ class Reads:
         reverse: bool = False,
     ) -> ScanReply:
         """Return one page of a range. Without ``size``, the node decides how many bytes it holds."""
+        check_key(start, "start")
+        check_key(end, "end")
         if not isinstance(limit_keys, int) or limit_keys < 1:
             raise InvalidRequest("limit_keys", f"expected at least 1, got {limit_keys!r}")
         direction = (

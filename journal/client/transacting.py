@@ -25,7 +25,6 @@ from journal.types import Revision
 
 if TYPE_CHECKING:
     from journal.client.caller import Caller
-    from journal.client.journal import Journal
     from journal.client.replica import Replica
     from journal.client.router import Router
 
@@ -111,7 +110,7 @@ class Transactor:
                     turn.runs += 1
                     if turn not in turns:
                         turns.join(turn)
-                    await turns.wait(turn, caller, stall_s)
+                    await turns.wait(turn, caller.signal, stall_s)
                 replica, likely_keys = None, [*transaction._keys]
         finally:
             if turn is not None:
@@ -166,11 +165,11 @@ async def _commit(
     timeout_s = transaction._timeout_s
     try:
         if transaction._ttls:
-            transaction.revision = await caller.call(_offer_expiring, offer, transaction._ttls, timeout_s)
+            transaction.revision = await caller.offer_expiring(offer, transaction._ttls, timeout_s)
         else:
             transaction.revision = await caller.offer(offer, timeout_s=timeout_s)
     except OfferUnknown as unknown:
-        unknown._run = transaction, value
+        unknown._result_at = partial(_committed, transaction, value)
         raise
     except OfferRejected as rejected:
         if rejected.receipt.reason in RETRIED:
@@ -189,8 +188,9 @@ async def _commit(
     return True
 
 
-async def _offer_expiring(journal: Journal, *terms: Any) -> Revision:
-    return await journal._offer_expiring(*terms)
+def _committed(transaction: Transaction, value: object, revision: int) -> object:
+    transaction.revision = Revision(revision)
+    return value
 
 
 async def resolve(unknown: OfferUnknown, outcome: Callable[..., Awaitable[Verdict | None]]) -> Any:
@@ -203,12 +203,10 @@ async def resolve(unknown: OfferUnknown, outcome: Callable[..., Awaitable[Verdic
         raise unknown from error
     if isinstance(verdict, Expired):
         raise unknown
-    if verdict is None or (unknown._run and isinstance(verdict, Rejected) and verdict.reason in RETRIED):
+    if verdict is None or (
+        unknown._result_at and isinstance(verdict, Rejected) and verdict.reason in RETRIED
+    ):
         raise Unavailable(f"offer {unknown.id} was not committed, and never will be")
     if isinstance(verdict, Rejected):
         raise OfferRejected(verdict)
-    if unknown._run is None:
-        return verdict
-    transaction, value = unknown._run
-    transaction.revision = Revision(verdict)
-    return value
+    return verdict if unknown._result_at is None else unknown._result_at(verdict)

@@ -10,13 +10,14 @@ import threading
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from journal.client.errors import OfferRejected
 from journal.client.expiry import check_ttl
 from journal.client.get_batching import CALL_KEYS_MAX
-from journal.client.reads import AT_LEADER, PAGE_KEYS_MAX, check_limit
-from journal.connection import LINEARIZABLE, Consistency, ScanReply
+from journal.client.reads import AT_LEADER, PAGE_KEYS_MAX, check_key, check_limit
+from journal.commits import list_of_bytes
+from journal.connection import LINEARIZABLE, Consistency
 from journal.errors import InvalidRequest, JournalError, RevisionCompacted
 from journal.offers import (
     Adjust,
@@ -36,7 +37,6 @@ from journal.types import Revision
 
 if TYPE_CHECKING:
     from journal.client.caller import Caller
-    from journal.client.journal import Journal
     from journal.client.replica import Replica
     from journal.versions import Record
 
@@ -63,11 +63,6 @@ def _known(key: bytes, value: bytes | _Computed | None) -> bytes | None:
     if isinstance(value, _Computed):
         raise InvalidRequest("transaction", f"{key!r} was adjusted here: read it before that")
     return value
-
-
-def _check_key(key: bytes, where: str = "key") -> None:
-    if not isinstance(key, bytes):
-        raise InvalidRequest(where, f"must be bytes, not {type(key).__name__}")
 
 
 class Transaction:
@@ -116,14 +111,12 @@ class Transaction:
 
     async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
         """Return the values of ``keys``, in order (None: absent), with one round trip."""
-        if isinstance(keys, bytes | str):
-            raise InvalidRequest("keys", f"must be a list of bytes, not {type(keys).__name__}")
-        return await self._values(list(keys))
+        return await self._values(list_of_bytes("keys", keys))
 
     async def record(self, key: bytes) -> Record | None:
         """Return the record of ``key`` as it was before this transaction, with its revisions."""
         self._check_open()
-        _check_key(key)
+        check_key(key)
         await self._read([key])
         self._check_open()
         return self._keys[key]
@@ -135,8 +128,8 @@ class Transaction:
         ``reverse``. Any later write to the range is a conflict; with a ``limit``, only one to the part that
         was scanned."""
         self._check_open()
-        _check_key(start, "start")
-        _check_key(end, "end")
+        check_key(start, "start")
+        check_key(end, "end")
         check_limit(limit)
         if limit == 0:
             return []
@@ -171,7 +164,7 @@ class Transaction:
         values: dict[bytes, bytes | None] = {}
         stored = []
         for key in keys:
-            _check_key(key)
+            check_key(key)
             if key in self._written:
                 values[key] = _known(key, self._written[key])
             elif self._deleted_ranges and any(_is_within(key, *part) for part in self._deleted_ranges):
@@ -232,9 +225,7 @@ class Transaction:
         while True:
             at, consistency = self.revision, self._consistency
             try:
-                reply = await self._caller.call(
-                    _scan, start, end, at, consistency, limit, self._timeout_s, reverse
-                )
+                reply = await self._caller.scan(start, end, at, consistency, limit, self._timeout_s, reverse)
             except RevisionCompacted as compacted:
                 self._compacted = compacted
                 raise
@@ -276,8 +267,8 @@ class Transaction:
 
     def delete_range(self, start: bytes, end: bytes) -> None:
         """Delete every key of start <= key < end (``end=b""``: no upper bound)."""
-        _check_key(start, "start")
-        _check_key(end, "end")
+        check_key(start, "start")
+        check_key(end, "end")
         with self._lock:
             self._check_open()
             self._mutations.append(DeleteRange(start, end))
@@ -308,7 +299,7 @@ class Transaction:
     def expect(self, key: bytes, revision: int) -> None:
         """Succeed only if ``key`` still has this modification revision (0: absent), as for a lock's
         ``held.fence``. Otherwise ``OfferRejected`` is raised, also if the function writes nothing."""
-        _check_key(key)
+        check_key(key)
         with self._lock:
             self._check_open()
             self._expected[key, revision] = None
@@ -316,7 +307,7 @@ class Transaction:
     def _write(
         self, key: bytes, mutation: Mutation, value: bytes | _Computed | None, ttl_s: float | None = None
     ) -> None:
-        _check_key(key)
+        check_key(key)
         with self._lock:  # so a write from another thread is in the offer, or raises
             self._check_open()
             if ttl_s is not None:
@@ -364,10 +355,6 @@ class Transaction:
         except InvalidRequest:  # the values do not fit in one response
             return False
         return reply.revision == self.revision or (is_small and reply.records == [*keys.values()])
-
-
-async def _scan(journal: Journal, *terms: Any) -> ScanReply:
-    return await journal._reads.scan(*terms)
 
 
 def _covers(replica: Replica, start: bytes, end: bytes) -> bool:

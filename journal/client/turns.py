@@ -12,11 +12,10 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Set
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Hashable, Set
 
-if TYPE_CHECKING:
-    from journal.client.caller import Caller
+Signal = tuple[Callable[[], object], Callable[[], Awaitable[object]]]
+"""``(wake, wait)``: ``wait()`` returns once ``wake()`` has been called, which may be done once."""
 
 
 class Turn:
@@ -71,7 +70,7 @@ class Turns:
                 elif self._may_run(following := next(iter(line))):
                     _wake(following)
 
-    async def wait(self, turn: Turn, caller: Caller, stall_s: float) -> None:
+    async def wait(self, turn: Turn, signal: Callable[[float], Signal], stall_s: float) -> None:
         """Wait until ``turn`` is first in its lines. If they do not move for ``stall_s``, dissolve them."""
         progress = None
         while True:
@@ -82,7 +81,7 @@ class Turns:
                 if progress == before:
                     self._dissolve(turn)
                     return
-                turn.wake, woken = caller.signal(stall_s)
+                turn.wake, woken = signal(stall_s)
             await woken()
 
     def _may_run(self, turn: Turn) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
 from journal.client import Journal, Lease, OfferRejected
+from journal.client.reads import check_key
 from journal.client.transactions import RETRIED
 from journal.errors import InvalidRequest
 from journal.offers import Offer, Put, prefix_range
@@ -55,6 +56,7 @@ async def lock(
 
     Other clients can read ``value``. ``timeout_s`` limits the wait (0: do not wait); raises ``NotInTime``.
     """
+    check_key(name, "name")
     async with journal.lease(ttl_s) as lease:
         with wait_limit(timeout_s, f"{name!r} was not free"):
             held = await join_line(journal, name, Line.LOCK, lease, value)
@@ -75,6 +77,7 @@ async def leader(journal: Journal, name: bytes, *, after: int = 0, timeout_s: fl
 
     Waits until there is one. With a token as ``after``, waits for a later holder. Raises ``NotInTime``.
     """
+    check_key(name, "name")
     with wait_limit(timeout_s, f"nobody else held {name!r}"):
         while True:
             revision, places = await line(journal, name)
@@ -99,6 +102,7 @@ async def semaphore(
     Only the first waiter watches the permits, so a release wakes one waiter. Raises ``InvalidRequest`` if
     another client holds or awaits the semaphore with a different number of ``permits``.
     """
+    check_key(name, "name")
     if not 1 <= permits <= PERMITS_MAX:
         raise InvalidRequest("permits", f"{permits} is not within 1 to PERMITS_MAX={PERMITS_MAX}")
     keys = [b"%s/permit/%d" % (name, number) for number in range(permits)]

@@ -19,6 +19,7 @@ from cluster.feed import follow, share
 from cluster.records import Cluster
 from journal import recipes
 from journal.client import Lease, LeaseLost, OfferUnknown, SnapshotPage, Unavailable
+from journal.client.transacting import STALL_S
 from journal.offers import Delete, LeaseRevoke, Offer, Put
 from synod.testing.sim import determinism
 from tests.harness.sets import in_ci
@@ -241,6 +242,35 @@ async def queue(nodes, journal, interruption):
     assert sorted(record.value for _, record in nodes.journal.history[b"done"]) == [b"0", b"1"]
 
 
+async def transactions(nodes, journal, interruption):
+    """A cancelled transaction takes effect at most once, and gives up its turn and its share of a read."""
+    results = []
+
+    async def move(transaction):
+        first, second = await transaction.get(b"a"), await transaction.scan(b"b", b"c")
+        count = int(first or 0)
+        assert second == ([(b"b", b"%d" % count)] if count else [])
+        transaction.put(b"a", b"%d" % (count + 1))
+        transaction.put(b"b", b"%d" % (count + 1))
+        transaction.put(b"seen", b"", ttl_s=1_000)
+        return count + 1
+
+    async def work(scope):
+        with scope, suppress(*(OfferUnknown, Unavailable) if interruption.pause_s else ()):
+            results.append(await journal.transact(move))
+
+    began, scope = trio.current_time(), interruption.call()
+    async with trio.open_nursery() as nursery:
+        for each in (trio.CancelScope(), scope, trio.CancelScope()):
+            nursery.start_soon(work, each)
+    assert interruption.pause_s or (len(results) >= 2 and trio.current_time() - began < STALL_S)
+    await trio.sleep(1)
+    counts = [int(record.value) for _, record in nodes.journal.history.get(b"a", [])]
+    assert counts == list(range(1, len(counts) + 1)) and len(counts) <= 3
+    assert len({*results}) == len(results) and {*results} <= {*counts}
+    assert not journal._turns._lines and not journal._reads.batcher._queues
+
+
 def clusters(bursts):
     return [
         [(Put(keys.cluster(f"c{n}"), Cluster(cluster_name=f"c{n}").pack()),) for n in burst]
@@ -282,6 +312,7 @@ SCENARIOS = [
     lease,
     lock,
     queue,
+    transactions,
     feed,
     shared_feed,
 ]

@@ -314,13 +314,14 @@ STEPS = st.lists(
         st.tuples(st.just("delete"), KEYS),
         st.tuples(st.just("delete_range"), KEYS, KEYS),
         st.tuples(st.just("get"), KEYS),
-        st.tuples(st.just("scan"), KEYS, KEYS, st.one_of(st.none(), st.integers(1, 4))),
+        st.tuples(st.just("scan"), KEYS, KEYS, st.one_of(st.none(), st.integers(0, 4)), st.booleans()),
+        st.tuples(st.just("get_many"), st.lists(KEYS, max_size=3)),
     ),
     max_size=12,
 )
 
 
-@examples(25, 100)
+@examples(60, 1_000)
 @given(st.dictionaries(KEYS, st.binary(max_size=2)), STEPS)
 def test_random_transaction_reads_and_commits_match_a_dict_model(
     base: dict[bytes, bytes], steps: list[tuple[object, ...]]
@@ -348,10 +349,14 @@ def test_random_transaction_reads_and_commits_match_a_dict_model(
                                 del model[key]
                         case ("get", bytes(key)):
                             assert await transaction.get(key) == model.get(key)
-                        case ("scan", bytes(start), bytes(end), None | int() as limit) if start < end:
+                        case ("scan", bytes(start), bytes(end), None | int() as limit, bool(reverse)) if (
+                            start < end
+                        ):
                             expected = sorted((k, v) for k, v in model.items() if start <= k < end)
-                            found = await transaction.scan(start, end, limit)
-                            assert found == expected[:limit]
+                            pairs = await transaction.scan(start, end, limit, reverse=reverse)
+                            assert pairs == expected[:: -1 if reverse else 1][:limit]
+                        case ("get_many", list(keys)):
+                            assert await transaction.get_many(keys) == [*map(model.get, keys)]
 
             await journal.transact(run)
             reply = await journal.scan(b"", b"")
