@@ -188,15 +188,47 @@ async def test_compacted_commits_raise_until_the_cursor_is_deleted_and_a_start_i
         await drain(journal)
         await write(journal, b"ab")
         await journal.compact(cluster.journal.revision)
-        for _ in range(2):
-            with pytest.raises(RevisionCompacted, match="consumer at"):
-                await consume(journal)
-            await journal.delete(CURSOR)
+        with pytest.raises(RevisionCompacted, match="consumer at"):
+            await consume(journal)
+        await journal.delete(CURSOR)
+        with pytest.raises(RevisionCompacted):
+            await consume(journal)
         async with consuming(journal, after=None):
             await recipes.wait_for(journal, CURSOR)
             await write(journal, b"c")
             await recipes.caught_up(journal, b"view")
     assert value(cluster) == b"c"
+
+
+async def test_lagging_copy_goes_on_from_the_cursor_of_another_after_compaction(autojump_clock):
+    cluster, resumed = FakeCluster(), trio.Event()
+
+    async def paused(transaction, commit):
+        await resumed.wait()
+        await append(transaction, commit)
+
+    async with client(cluster) as journal, consuming(journal, paused):
+        await write(journal, b"a")
+        await trio.sleep(1)
+        await write(journal, b"b" * 30)
+        await drain(journal)
+        await journal.compact(cluster.journal.revision)
+        resumed.set()
+        await write(journal, b"c")
+        await recipes.caught_up(journal, b"view", timeout_s=60)
+    assert value(cluster) == b"a" + b"b" * 30 + b"c"
+
+
+async def test_stopped_consumer_stores_how_far_it_has_skipped(autojump_clock):
+    stop = trio.Event()
+    async with client(FakeCluster()) as journal:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(consume, journal, stop=stop))
+            await recipes.caught_up(journal, b"view")
+            await journal.compact(await journal.put(b"other", b""))
+            await trio.sleep(2)
+            stop.set()
+        await drain(journal)
 
 
 async def test_running_copy_follows_a_cursor_that_was_moved_back(autojump_clock):

@@ -14,7 +14,7 @@ from journal.offers import Adjust, LeaseRevoke, Offer, Put
 from journal.recipes import LeaseLost, NotInTime, queue_items
 from tests.journal.node.cluster import running
 
-from .fake import FakeCluster, client
+from .fake import FakeCluster, Fault, client
 from .test_recipes import client as client_of_nodes
 from .ways import done, entered, every_way
 
@@ -22,7 +22,7 @@ from .ways import done, entered, every_way
 async def fail(journal, error=LookupError, **options):
     """Take an item, raise ``error`` in the block, and return what was taken."""
     with pytest.raises(type(error) if isinstance(error, BaseException) else error):
-        async with entered(recipes.take(journal, b"jobs", **options)) as taken:
+        async with entered(recipes.take(journal, b"jobs", **{"timeout_s": 5, **options})) as taken:
             raise error
     return taken
 
@@ -122,6 +122,41 @@ async def test_cancellation_at_any_time_counts_no_attempt_and_leaves_no_key(auto
                 assert await complete(journal) == (b"1", 1)
             assert not stored(cluster)
         assert not scope.cancelled_caught
+
+
+async def test_claim_that_arrives_after_its_cancellation_does_not_count(autojump_clock, monkeypatch):
+    cluster, held_back = FakeCluster(), []
+    async with client(cluster) as journal:
+        await recipes.enqueue(journal, b"jobs", b"1")
+        offer = journal.offer
+
+        async def reordering(made, **options):
+            if len(made.expect) == 2:  # the claim
+                held_back.append(made)
+                scope.cancel()
+                await trio.sleep_forever()
+            revision = await offer(made, **options)
+            if held_back:
+                with suppress(OfferRejected):
+                    await offer(held_back.pop())
+            return revision
+
+        with monkeypatch.context() as patch, trio.CancelScope() as scope:
+            patch.setattr(journal, "offer", reordering)
+            async with recipes.take(journal, b"jobs"):
+                pass
+        assert await complete(journal) == (b"1", 1)
+
+
+async def test_cancellation_after_an_unconfirmed_removal_leaves_no_counter(autojump_clock):
+    cluster = FakeCluster()
+    async with client(cluster) as journal:
+        await recipes.enqueue(journal, b"jobs", b"1")
+        await fail(journal, retry_delay_s=0)
+        with trio.move_on_after(1):
+            async with recipes.take(journal, b"jobs"):
+                cluster.faults.script = [Fault.SILENT_REPLY]
+    assert not stored(cluster)
 
 
 async def test_rejected_results_are_a_failure_and_late_results_raise(autojump_clock):
