@@ -52,8 +52,7 @@ async def record_transact[T](
     def run(transaction: Transaction) -> Awaitable[T]:
         nonlocal last
         last = _RunLog(transaction)
-        stack: ExitStack[None] = ExitStack()
-        with stack:
+        with ExitStack() as stack:
             stack.enter_context(recording(last))
             running = function(transaction)
             # The client reports a function that is not async.
@@ -70,9 +69,10 @@ async def record_transact[T](
     return result
 
 
-async def _await_within[T](stack: ExitStack[None], running: Awaitable[T]) -> T:
+async def _await_within[T](stack: ExitStack, running: Awaitable[T]) -> T:
     with stack:
         return await running
+    raise AssertionError("the recorder suppresses no exception")
 
 
 def _error_fields(error: BaseException, *, is_the_functions: bool) -> Fields:
@@ -84,8 +84,7 @@ def _error_fields(error: BaseException, *, is_the_functions: bool) -> Fields:
     if isinstance(error, OfferRejected):
         return verdict_json(error.receipt)
     # Outside trio, the loss of a lease cancels the calls in its block, whose offers may be in flight.
-    is_interrupted = isinstance(error, LeaseLost) and not isinstance(error.__cause__, OfferRejected)
-    if is_interrupted or not isinstance(error, Exception):
+    if isinstance(error, LeaseLost) or not isinstance(error, Exception):
         return {"unknown": f"cancelled: {kind}"}
     return error_json(error) if isinstance(error, JournalError) else {"refused": kind}
 
