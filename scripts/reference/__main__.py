@@ -71,10 +71,13 @@ PARTS = (
         (
             ("journal/recipes/locks.py", ("lock", "leader", "semaphore")),
             ("journal/recipes/barriers.py", ("wait_for", "barrier", "double_barrier")),
+            ("journal/client/fences.py", ("unfenced",)),
             ("journal/recipes/work.py", ("enqueue", "take", "Taken", "count")),
+            ("journal/recipes/consumers.py", ("consume", "caught_up")),
             ("journal/recipes/waiting_lines.py", ("Held", "NotInTime")),
         ),
     ),
+    Part("Keys", (("journal/keys.py", ("TupleKeys",)),)),
     Part(
         "Offers",
         (
@@ -82,7 +85,7 @@ PARTS = (
                 "journal/offers.py",
                 (
                     *("Offer", "Put", "Delete", "DeleteRange", "Adjust", "SetAdd", "SetRemove"),
-                    *("LeaseGrant", "LeaseRevoke", "Rejected", "Reason", "Expired"),
+                    *("LeaseGrant", "LeaseRevoke", "Rejected", "Reason", "Expired", "prefix_range"),
                 ),
             ),
         ),
