@@ -204,7 +204,8 @@ def _function(node: Function, heading: str) -> Iterator[str]:
 
 
 def _arguments(node: Function) -> str:
-    named = re.sub(r"^(self|journal: Journal)(, )?", "", ast.unparse(node.args))
+    named = re.sub(r"^(self|journal: Journal)(, |$)", "", ast.unparse(node.args))
+    named = re.sub(r"^journal: [\w |]+", "journal", named)  # any of the three clients
     named = named.replace("=", " = ")
     named = re.sub(f"{SHOWN_BY_DEFAULT} = ", "=", named)
     named = re.sub(rf"\b({'|'.join(BYTES)}): bytes(?=,|$)", r"\1", named)
