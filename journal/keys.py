@@ -34,7 +34,6 @@ from typing import Any
 from uuid import UUID
 
 from journal.errors import InvalidRequest
-from journal.offers import prefix_range
 
 __all__ = ["TupleKeys"]
 
@@ -45,6 +44,7 @@ _END, _NONE, _FALSE, _TRUE, _MINUS_INF, _NEGATIVE, _POSITIVE, _INF, _BYTES, _STR
     bytes([tag]) for tag in range(12)
 )
 _CONSTANTS = {_NONE: None, _FALSE: False, _TRUE: True, _MINUS_INF: -math.inf, _INF: math.inf}
+_AFTER_TAGS = b" "
 _FRACTION = b"\x01"
 _INVERTED = bytes(range(255, -1, -1))
 
@@ -75,8 +75,10 @@ class TupleKeys:
         return self.prefix + _pack_all(elements, ())
 
     def range(self, elements: tuple[object, ...] = ()) -> tuple[bytes, bytes]:
-        """Return ``(start, end)``, as for ``scan``, of this tuple and all that begin with its elements."""
-        return prefix_range(self.pack(elements))
+        """Return ``(start, end)``, as for ``scan``, of this tuple and all that begin with its elements.
+        Other keys under the prefix, such as a recipe's, are left out if they go on with a printable byte."""
+        key = self.pack(elements)
+        return key, key + _AFTER_TAGS
 
     def unpack(self, key: bytes) -> tuple[Any, ...]:
         """Return the tuple of a key. Raises ``InvalidRequest`` unless ``pack`` can return that key."""

@@ -67,6 +67,7 @@ def test_stored_form_never_changes():
     for value, stored in GOLDEN:
         assert KEYS.pack((value,)) == b"shop/" + bytes.fromhex(stored)
         assert repr(KEYS.unpack(b"shop/" + bytes.fromhex(stored))) == repr((value,))
+    assert KEYS.range() == (b"shop/", b"shop/ "), "a recipe named shop/outbox is beyond it"
     assert KEYS.pack((1, "a")) == b"shop/\x06\x01\x01\x00\x09a\x00"
 
 

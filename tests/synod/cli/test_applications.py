@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 from random import Random
+from threading import Event
 
 import grpc
 import httpx
@@ -16,6 +17,7 @@ import pytest
 from journal import recipes, sync
 from journal.client import OfferRejected
 from journal.errors import PermissionDenied
+from journal.keys import TupleKeys
 from journal.offers import Offer, Put
 from journal.rpc import methods
 from journal.rpc.pb import etcd_pb2 as pb
@@ -168,6 +170,27 @@ def test_recipes_work_within_a_prefix(site):
     with recipes.take(jobs, b"jobs/queue") as taken:
         assert taken.value == b"first"
     assert recipes.count(jobs, b"jobs/count") == 1
+
+
+def test_tuple_keys_consumers_and_retries_work_within_a_prefix(site):
+    app, keys, stop = site.journal(site.issue("app", "--prefix=app/")), TupleKeys(b"app/"), Event()
+    for name in ("anna", "ann"):
+        app.put(keys.pack((name, 1)), b"")
+
+    def copy(transaction, commit):
+        assert [(keys.unpack(change.key), change.previous) for change in commit.changes] == [
+            (("ann", 1), None)
+        ]
+        transaction.put(keys.pack(("copy",)), b"")
+        stop.set()
+
+    recipes.consume(app, b"app/view", copy, prefixes=[keys.pack(("ann",))], previous=True, stop=stop)
+    assert len(app.scan(*keys.range()).items) == 3
+    recipes.enqueue(app, b"app/queue", b"bad")
+    with pytest.raises(LookupError), recipes.take(app, b"app/queue", retry_delay_s=3600):
+        raise LookupError
+    with pytest.raises(recipes.NotInTime), recipes.take(app, b"app/queue", timeout_s=0):
+        pass
 
 
 def test_etcds_api_confines_keys_and_leases(site):
