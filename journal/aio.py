@@ -266,6 +266,7 @@ class AsyncReplica(ReplicaFacade, Awaiting):
     """``Replica`` under asyncio."""
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
+        self._replica._check_listener(listener)
         is_subscribed = True
 
         def notify(key: bytes, record: Record | None) -> None:

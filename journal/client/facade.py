@@ -7,6 +7,7 @@ written out in those two modules, because their syntax differs (``with`` and ``a
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, wraps
@@ -309,4 +310,11 @@ class ReplicaFacade:
         return await self._portal.run(self._thread, self._replica.changed, since)
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
-        return self._read(lambda: self._replica.subscribe(listener))
+        def notify(key: bytes, record: Record | None) -> None:
+            try:
+                listener(key, record)
+            except Exception:  # it would end the client's thread, which serves all other callers too
+                sys.excepthook(*sys.exc_info())
+
+        self._replica._check_listener(listener)
+        return self._read(lambda: self._replica.subscribe(notify))

@@ -410,7 +410,10 @@ class Journal:
         await tail.prepare(self._timeout(timeout_s))
         with Background(self._nursery) as start_soon:
             start_soon(tail.run)
-            yield tail
+            try:
+                yield tail
+            finally:
+                tail._end()
 
     @asynccontextmanager
     async def replica(

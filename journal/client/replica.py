@@ -36,11 +36,6 @@ log = logging.getLogger("journal.client.replica")
 Listener = Callable[[bytes, Record | None], None]
 
 
-def check_listener(listener: object) -> None:
-    if not callable(listener) or inspect.iscoroutinefunction(listener):
-        raise TypeError(f"subscribe expected a plain function, got {listener!r}")
-
-
 class Replica:
     """A local copy of keys at one revision, kept up to date by a tail. ``Journal.replica`` creates it."""
 
@@ -119,10 +114,15 @@ class Replica:
         under trio the client's block ends with that error; the other clients report it, and go on.
         """
         self._check_running()
-        check_listener(listener)
+        self._check_listener(listener)
         token = object()
         self._listeners[token] = listener
         return lambda: self._listeners.pop(token, None) and None
+
+    @staticmethod
+    def _check_listener(listener: object) -> None:
+        if not callable(listener) or inspect.iscoroutinefunction(listener):
+            raise TypeError(f"subscribe expected a plain function, got {listener!r}")
 
     def _check_running(self) -> None:
         if self._failed is not None:

@@ -219,9 +219,6 @@ class Tail[E: TailMessage | SnapshotPage]:
                     await self._stream_from_home()
             except JournalError as error:
                 self._error = error
-            except trio.Cancelled:
-                self._end()
-                raise
 
     async def _stream_from_home(self) -> None:
         """Stream from the node that serves reads until it fails or reads move, then prepare to resume."""

@@ -1,9 +1,12 @@
 """Tails, replicas and recipes are right or raise, when shared, used late, or given wrong arguments."""
 
+import asyncio
+import sys
+
 import pytest
 import trio
 
-from journal import recipes
+from journal import aio, recipes
 from journal.client import SnapshotPage
 from journal.errors import InvalidRequest, PermissionDenied, Unavailable
 from journal.offers import Offer, Put
@@ -53,7 +56,6 @@ async def test_tail_and_replica_raise_after_their_block(way):
         await done(journal.offer_many([Offer((Put(b"a", b""),))] * 3))
         async with entered(journal.tail(0)) as tail, entered(journal.replica()) as replica:
             await following(tail.commits())
-        await done(journal.revision())
         for use in (
             lambda: following(tail),
             lambda: following(tail.commits()),
@@ -91,7 +93,28 @@ async def test_scan_of_a_replica_raises_instead_of_mixing_revisions(autojump_clo
                     await replica.wait_for(await journal.put(b"b", b"2"))
 
 
-@in_ways("trio", "sync")
+@in_ways("aio", "sync")
+async def test_listener_that_raises_is_reported_and_stops_nothing(way, monkeypatch):
+    errors = []
+    monkeypatch.setattr(sys, "excepthook", lambda _kind, error, _traceback: errors.append(error))
+    if way.module is aio:
+        asyncio.get_running_loop().set_exception_handler(lambda _, report: errors.append(report["exception"]))
+    async with opened(way) as journal, entered(journal.replica()) as replica:
+        replica.subscribe(lambda key, _record: {}[key])
+        for key in (b"a", b"b"):
+            await done(replica.wait_for(await done(journal.put(key, b""))))
+        await way.until(lambda: [error.args for error in errors] == [(b"a",), (b"b",)])
+
+
+async def test_listener_that_raises_under_trio_ends_the_clients_block(autojump_clock):
+    with pytest.RaisesGroup(KeyError, flatten_subgroups=True):
+        async with client(FakeCluster()) as journal, journal.replica() as replica:
+            replica.subscribe(lambda key, _record: {}[key])
+            await journal.put(b"a", b"")
+            await trio.sleep(1)
+
+
+@every_way
 async def test_async_listener_is_refused(way):
     async with opened(way) as journal, entered(journal.replica()) as replica:
         for listener in (is_anything, None):
@@ -115,6 +138,8 @@ async def test_wrong_arguments_raise_an_error_that_names_them(way):
             ("key", lambda: recipes.count(journal, "a")),
             ("by", lambda: recipes.count(journal, b"a", 0.5)),
             ("name", lambda: recipes.consume(journal, "a", print)),
+            ("name", lambda: recipes.enqueue(journal, "a", b"")),
+            (r"values\[1\]", lambda: recipes.enqueue(journal, b"a", b"", "b")),
             ("name", lambda: recipes.caught_up(journal, "a")),
             ("name", lambda: enter(recipes.take(journal, "a"))),
             ("name", lambda: enter(recipes.double_barrier(journal, "a", 1))),

@@ -2,26 +2,14 @@
 
 import pickle
 import random
-from contextlib import asynccontextmanager
 
 import pytest
-import trio
 
-from journal.client import SnapshotPage, Tail, previous
+from journal.client import SnapshotPage, previous
 from journal.errors import InvalidRequest, RevisionCompacted
 from journal.offers import Delete, DeleteRange, Offer, Put
 
 from .fake import FakeCluster, FakeConnection, client
-
-
-@asynccontextmanager
-async def tail_of(journal, after, prefixes=(), snapshot=False):
-    tail = Tail(journal._router, journal._reads, after, prefixes, snapshot, previous=True)
-    await tail.prepare(None)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(tail.run)
-        yield tail
-        nursery.cancel_scope.cancel()
 
 
 def before_each_read(monkeypatch, function):
@@ -64,7 +52,7 @@ async def test_previous_values_are_right_although_nodes_fail_at_reads(autojump_c
     async with client(cluster) as journal:
         await journal.offer_many([Offer((mutation(), mutation())) for _ in range(100)])
         before_each_read(monkeypatch, fail)
-        async with tail_of(journal, 0, prefixes) as tail:
+        async with journal.tail(0, prefixes, previous=True) as tail:
             messages = await checked_messages(cluster, tail)
         commits = [commit for message in messages for commit in message.commits]
         assert commits == tail.interest.of(cluster.journal.commits)
@@ -76,7 +64,7 @@ async def test_message_costs_one_read_and_changes_keep_three_fields(autojump_clo
     before_each_read(monkeypatch, lambda _connection, keys: reads.append(keys))
     async with client(cluster) as journal:
         await journal.offer_many([Offer((Put(b"a", b"%d" % n), Put(b"b", b""))) for n in range(5)])
-        async with tail_of(journal, 1) as tail:
+        async with journal.tail(1, previous=True) as tail:
             change = (await anext(tail)).commits[0].changes[0]
         assert reads == [[b"a", b"b"]]
         assert (*change, pickle.loads(pickle.dumps(change)).previous) == (b"a", b"1", 0, b"0")
@@ -98,7 +86,7 @@ async def test_large_previous_values_are_read_and_delivered_in_parts(autojump_cl
             Offer(tuple(Put(b"%d%d" % (a, b), b"v" * 100) for a in range(5) for b in range(4)))
         )
         await journal.offer_many([Offer((DeleteRange(b"%d" % a, b"%d" % (a + 1)),)) for a in range(5)])
-        async with tail_of(journal, 1) as tail:
+        async with journal.tail(1, previous=True) as tail:
             assert [len(message.commits) for message in await checked_messages(cluster, tail)] == [1] * 5
 
 
@@ -108,7 +96,7 @@ async def test_compacted_previous_value_counts_as_compacted_history(autojump_clo
     before_each_read(monkeypatch, lambda *_: setattr(cluster.journal, "compacted", 2))
     async with client(cluster) as journal:
         await journal.offer_many([Offer((Put(b"a", b"1"),)), Offer((Put(b"a", b"2"),))])
-        async with tail_of(journal, 1, snapshot=snapshot) as tail:
+        async with journal.tail(1, snapshot=snapshot, previous=True) as tail:
             if snapshot:
                 assert isinstance(await anext(tail), SnapshotPage)
                 await journal.delete(b"a")
