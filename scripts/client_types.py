@@ -5,6 +5,7 @@ from typing import assert_type
 from journal import aio, recipes, sync
 from journal.client import TailMessage, Transaction
 from journal.commits import Commit
+from journal.types import Revision
 from journal.versions import Record
 
 
@@ -26,9 +27,12 @@ async def awaiting(journal: aio.AsyncJournal) -> None:
 async def consuming(blocking: sync.SyncJournal, awaiting: aio.AsyncJournal) -> None:
     def plain(transaction: sync.SyncTransaction, commit: Commit) -> None:
         assert_type(commit.changes[0].previous, bytes | None)
+        recipes.enqueue(transaction, b"a", b"item")
 
     async def coroutine(transaction: Transaction, commit: Commit) -> None:
-        pass
+        recipes.enqueue(transaction, b"a", b"item")
+        await recipes.enqueue(transaction, b"a", b"item")
+        assert_type(await recipes.enqueue(awaiting, b"a", b"item"), Revision)
 
     recipes.consume(blocking, b"a", plain)
     await recipes.consume(awaiting, b"a", coroutine, previous=True)

@@ -147,6 +147,7 @@ async def _run[T](function: Callable[[Transaction], Awaitable[T]], transaction: 
         if not inspect.isawaitable(running):
             raise TypeError("transact expected an async function, under trio and asyncio")
         value = await running
+        await transaction._run_deferred()
     finally:
         transaction._end()
     if inspect.iscoroutine(value):

@@ -7,7 +7,7 @@ The keys and ranges that were read become the conditions of the offer that commi
 from __future__ import annotations
 
 import threading
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -102,6 +102,7 @@ class Transaction:
         self._written: dict[bytes, bytes | _Computed | None] = {}
         self._deleted_ranges: list[Range] = []
         self._expected: dict[tuple[bytes, int], None] = {}
+        self._deferred: list[Callable[[Revision, int], None]] | None = []
 
     # -- reads ----------------------------------------------------------------------
 
@@ -315,7 +316,26 @@ class Transaction:
             self._mutations.append(mutation)
             self._written[key] = value
 
+    def _defer(self, write: Callable[[Revision, int], None]) -> None:
+        """Have ``write(now, number)`` called when the function has returned, for writes whose keys depend on
+        a linearizable revision from the time of this run. ``number`` counts these calls."""
+        with self._lock:
+            self._check_open()
+            if self._deferred is None:
+                raise RuntimeError("this transaction's function has ended")
+            self._deferred.append(write)
+
     # -- after the function has ended -------------------------------------------------
+
+    async def _run_deferred(self) -> None:
+        with self._lock:
+            writes, self._deferred = self._deferred, None
+        if writes:
+            now = self.revision if self._is_current else None
+            if now is None:
+                now = (await self._caller.get([], None, LINEARIZABLE, self._timeout_s)).revision
+            for number, write in enumerate(writes):
+                write(now, number)
 
     def _end(self) -> None:
         with self._lock:

@@ -258,6 +258,7 @@ class _Consumer:
                     await self._run_function(transaction, commit)
             inner = transaction_of(transaction)
             assert inner is not None
+            await inner._run_deferred()
             offer = inner.offer()
             is_quiet = offer is None or not cursors.may_change(offer.mutations, self._followed)
             transaction.put(self._key, cursors.pack_cursor(last, history, is_quiet=is_quiet))

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
 import msgpack
 import trio
 
-from journal.client import Journal, OfferRejected
+from journal.client import Journal, OfferRejected, Transaction
 from journal.client.fences import unfenced
 from journal.client.journal import CLOSE_TIMEOUT_S
 from journal.errors import InvalidRequest, JournalError, RevisionCompacted
 from journal.offers import Adjust, Delete, Mutation, Offer, Put, Reason
 from journal.recipes import queue_items
 from journal.recipes.arguments import check_bytes, check_positive, check_timeout
-from journal.recipes.decorators import block, call
+from journal.recipes.decorators import block, call, transaction_of
 from journal.recipes.locks import TTL_S
 from journal.recipes.queue_items import DELAY_S_MAX, FAILED_IDS, NEW_IDS, Item, item_key, new_id
 from journal.recipes.waiting_lines import (
@@ -36,6 +36,8 @@ from journal.types import Revision
 from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
+    from journal.aio import AsyncJournal
+    from journal.sync import SyncJournal, SyncTransaction
     from journal.versions import Record
 
 EMPTY = b"\x80"  # an empty msgpack map
@@ -55,13 +57,54 @@ class Taken:
     """The number of this attempt: 1 for the first. Earlier ones that were cancelled do not count."""
 
 
+class _Done:
+    """An awaitable that does nothing, and need not be awaited."""
+
+    def __await__(self) -> Generator[None]:
+        yield from ()
+
+
+@overload
+def enqueue(
+    journal: Journal | AsyncJournal, name: bytes, *values: bytes
+) -> Coroutine[Any, Any, Revision]: ...
+@overload
+def enqueue(journal: SyncJournal, name: bytes, *values: bytes) -> Revision: ...
+@overload
+def enqueue(journal: Transaction | SyncTransaction, name: bytes, *values: bytes) -> Awaitable[None]: ...
+def enqueue(journal: Any, name: bytes, *values: bytes) -> Any:
+    """Append ``values`` to the queue ``name`` atomically, after all items that were committed before.
+
+    With a client, returns the revision, and raises the same errors as ``Journal.offer``. With a transaction
+    in its place, the items are committed with its other writes, in the order of the calls; its reads do not
+    see them. That needs no ``await``, but allows one. Concurrent producers do not conflict, and their items
+    have no defined order.
+    """
+    check_bytes("name", name)
+    for index, value in enumerate(values):
+        check_bytes(f"values[{index}]", value)
+    if (transaction := transaction_of(journal)) is None:
+        return _enqueue(journal, name, values)
+    copies = [bytes(value) for value in values]
+
+    def put_items(now: Revision, call_number: int) -> None:
+        for put in _item_puts(name, copies, now, call_number << 48 | secrets.randbits(48)):
+            transaction.put(put.key, put.value)
+
+    transaction._defer(put_items)
+    return _Done()
+
+
 @call
-async def enqueue(journal: Journal, name: bytes, *values: bytes) -> Revision:
-    """Append ``values`` to the queue ``name`` atomically. Raises the same errors as ``Journal.offer``."""
+async def _enqueue(journal: Journal, name: bytes, values: Sequence[bytes]) -> Revision:
     now = await journal.revision()  # an enqueue that starts after another has returned gets a higher id
-    nonce = secrets.randbits(64)
-    puts = [Put(item_key(name, new_id(now, nonce, index)), value) for index, value in enumerate(values)]
-    return await journal.offer(Offer(tuple(puts)))
+    return await journal.offer(Offer(_item_puts(name, values, now, secrets.randbits(64))))
+
+
+def _item_puts(name: bytes, values: Sequence[bytes], now: Revision, nonce: int) -> tuple[Put, ...]:
+    return tuple(
+        [Put(item_key(name, new_id(now, nonce, index)), value) for index, value in enumerate(values)]
+    )
 
 
 @block

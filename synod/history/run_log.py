@@ -56,7 +56,11 @@ async def record_transact[T](
             stack.enter_context(recording(last))
             running = function(transaction)
             # The client reports a function that is not async.
-            return _await_within(stack.pop_all(), running) if inspect.isawaitable(running) else running
+            return (
+                _await_within(stack.pop_all(), running, transaction)
+                if inspect.isawaitable(running)
+                else running
+            )
 
     recorder.invoke(name, number, "transact")
     try:
@@ -69,9 +73,11 @@ async def record_transact[T](
     return result
 
 
-async def _await_within[T](stack: ExitStack, running: Awaitable[T]) -> T:
+async def _await_within[T](stack: ExitStack, running: Awaitable[T], transaction: Transaction) -> T:
     with stack:
-        return await running
+        result = await running
+        await transaction._run_deferred()  # its writes belong to the run
+        return result
     raise AssertionError("the recorder suppresses no exception")
 
 
