@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -52,6 +52,21 @@ def test_ledger_is_exact_although_leaders_and_workers_are_killed(cluster, capsys
         while len(acknowledged) < goal:
             await progress.get()
 
+    async def transfer_with_a_late_verdict(ledger):
+        """The followers are paused while the offer is made, so it commits only after ``OfferUnknown``."""
+        portal, followers = ledger.journal._portal, {1, 2, 3} - {cluster.leader()}
+
+        async def offer_while_paused(*arguments, **options):
+            del portal.offer
+            with ExitStack() as stack:
+                for node in followers:
+                    cluster.pause_node(node)
+                    stack.callback(cluster.resume_node, node)
+                return await portal.offer(*arguments, **options)
+
+        portal.offer = offer_while_paused
+        acknowledged[await ledger.transfer("ann", "bob", 1)] = {"ann": -1, "bob": 1}
+
     def restart_leader():
         leader = cluster.leader() or 1
         cluster.kill_node(leader)
@@ -67,6 +82,7 @@ def test_ledger_is_exact_although_leaders_and_workers_are_killed(cluster, capsys
             ledger, second = example.Ledger(one), example.Ledger(other)
             for account in ACCOUNTS:
                 await ledger.open_account(account, 100)
+            await transfer_with_a_late_verdict(ledger)
             customers = [tasks.create_task(customer(each)) for each in (ledger, second)]
             workers = [tasks.create_task(ledger.maintain_ranking())]
             workers += [tasks.create_task(each.send_notifications(send)) for each in (ledger, second)]
