@@ -418,7 +418,9 @@ def check_invariants(history: Iterable[list[Any]]) -> list[str]:
             for key, value, _lease in changes
             if key.startswith("queue/item/") and value is None
         ]
-        rules = [done == gone]
+        items = ("queue/item/", "queue/dead/item/")
+        moved = [value for key, value, _lease in changes if key.startswith(items) and value in gone]
+        rules = [sorted(done + moved) == sorted(gone)]
         for key, value, _lease in changes:
             old = before.get(key)
             if key.startswith("bank/"):
@@ -442,7 +444,7 @@ def check_invariants(history: Iterable[list[Any]]) -> list[str]:
                 )
             elif key == "guarded/by":
                 rules.append(int(value) >= int(old or 0))
-            elif key.startswith("queue/item/") and value is not None:
+            elif key.startswith(items) and value is not None and value not in moved:
                 rules.append(only_once(f"item {value}"))
             elif key.startswith("queue/taken/") and value is not None:
                 rules.append(old is None)

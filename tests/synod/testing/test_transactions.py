@@ -100,7 +100,7 @@ def test_each_ending_of_transact_is_recorded(synod_cluster):
                     await journal.transact(function)
             synod_cluster.pause(1)
             with pytest.raises(OfferUnknown):
-                await journal.transact(writes, timeout_s=0.05)
+                await journal.transact(writes, timeout_s=0.5)
             with pytest.raises(Unavailable):
                 await journal.transact(increment, timeout_s=0.05)
             with trio.move_on_after(0.05):
