@@ -8,7 +8,7 @@
 ====================  ====================================================================================
 
 An id has 36 hex digits. A new item's are a revision, a random number and an index. A failed item moves to an
-id of ``f``, its delay, a revision, a random number and its attempts, and waits for a lease of that delay to
+id of ``f``, its delay, a revision, a random number and its attempts, and waits for a claim with that TTL to
 expire. So no consumer's clock matters, and a consumer of release 1.1.0 sees an ordinary claimed item.
 
 Items with the same delay are adjacent, and become due in order. A search therefore stops at the first waiting
@@ -72,11 +72,11 @@ class Item(NamedTuple):
         key = item_key(self.name + b"/dead", new_id(revision, nonce, 0))
         return *self.removal(), Put(key, self.record.value)
 
-    def delayed(self, delay_s: float, timer: int, revision: int, nonce: int) -> tuple[Mutation, ...]:
-        """Return the mutations that count a failed attempt, and hide the item while lease ``timer`` lives."""
+    def delayed(self, delay_s: float, revision: int, nonce: int) -> tuple[Mutation, ...]:
+        """Return the mutations that count a failed attempt. The last hides the item, and needs a TTL."""
         fields = round(delay_s * 1000), revision, nonce % 16**8, min(self.attempts + 1, 16**6 - 1)
         moved = self._replace(id=b"f%08x%013x%08x%06x" % fields)
-        return *self.removal(), Put(moved.key, self.record.value), Put(moved.claim_key, WAITING, timer)
+        return *self.removal(), Put(moved.key, self.record.value), Put(moved.claim_key, WAITING)
 
 
 def item_key(name: bytes, item_id: bytes) -> bytes:

@@ -125,9 +125,9 @@ async def take(
 
     If the block raises an ``Exception``, or its results are rejected, the attempt has failed. The item waits
     for ``retry_delay_s`` while those behind it go on, and then comes before them. The delay is at least 0.5 s
-    (but 0 means none), and doubles with each attempt, up to 5 minutes. Each waiting item uses a lease as its
-    timer, so a change of leader prolongs the wait. If the consumer dies or loses its lease, the attempt
-    counts too, and the item is free once the lease has expired.
+    (but 0 means none), and doubles with each attempt, up to 5 minutes. As with a put's TTL, a change of
+    leader prolongs the wait. If the consumer dies or loses its lease, the attempt counts too, and the item is
+    free once the lease has expired.
 
     After ``attempts_max`` attempts (None: no limit) the item moves to the queue ``name + b"/dead"``, where it
     stays until it is taken. Cancellation, ``KeyboardInterrupt`` and ``SystemExit`` free the item at once, and
@@ -215,9 +215,8 @@ async def _fail(journal: Journal, held: Held, item: Item, attempts_max: int | No
         await _move_to_dead_letters(journal, held, item)
     elif first_s:
         delay_s = queue_items.delay_s(first_s, attempts)
-        async with journal.lease(delay_s, cancel_on_loss=False, revoke=False) as timer:
-            mutations = item.delayed(delay_s, timer.id, journal.seen, secrets.randbits(64))
-            await journal.offer(held.fenced(*mutations))
+        mutations = item.delayed(delay_s, journal.seen, secrets.randbits(64))
+        await journal._offer_expiring(held.fenced(*mutations), {len(mutations) - 1: delay_s}, CLOSE_TIMEOUT_S)
 
 
 async def _move_to_dead_letters(journal: Journal, held: Held, item: Item) -> None:

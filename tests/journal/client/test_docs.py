@@ -50,6 +50,7 @@ def test_documented_defaults_match_the_config() -> None:
 def test_tutorial_code_prints_what_its_comments_say(processes: LocalCluster, mode: str) -> None:
     code = "\n".join(re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL))
     code = re.sub(r"127\.0\.0\.1:[\d.:,]+", ",".join(processes.endpoints), code)
+    code = code.replace("tour/", f"tour{mode}/")  # both runs share the cluster
     shown = re.findall(r"print\(.*  # (.*)", code)
     assert len(shown) == code.count("print(") > 0
     done = subprocess.run([sys.executable, mode], input=code, cwd=ROOT, capture_output=True, text=True)

@@ -170,6 +170,15 @@ async def test_rejected_results_are_a_failure_and_late_results_raise(autojump_cl
             taken.results.append(Put(b"late", b""))
 
 
+async def test_waiting_items_share_their_leases(autojump_clock):
+    cluster = FakeCluster()
+    async with client(cluster) as journal:
+        await recipes.enqueue(journal, b"jobs", *[b"bad"] * 10)
+        for _ in range(10):
+            await fail(journal, retry_delay_s=300)
+    assert len(cluster.journal.leases) == 1
+
+
 async def test_take_reads_no_more_if_more_items_wait(autojump_clock, monkeypatch):
     async def records_read(waiting):
         cluster, reads = FakeCluster(), []
