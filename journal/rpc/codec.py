@@ -5,7 +5,7 @@ Offers from Synod's own client bypass this: they travel packed, in their stored 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import msgpack
@@ -153,11 +153,18 @@ def unpack_verdict(verdict: pb.Verdict) -> offers.Verdict:
 # -- records and requests -------------------------------------------------------------------
 
 
-def pack_record(key: bytes, record: Record | None, *, keys_only: bool = False) -> pb.Record:
-    """Convert a key and its record to protobuf; an absent record yields only the key."""
+def pack_record(
+    key: bytes,
+    record: Record | None,
+    *,
+    keys_only: bool = False,
+    create: Callable[..., pb.Record] = pb.Record,
+) -> pb.Record:
+    """Convert a key and its record to protobuf; an absent record yields only the key. With the ``add`` of a
+    repeated field as ``create``, the message is not copied."""
     if record is None:
-        return pb.Record(key=key)
-    return pb.Record(
+        return create(key=key)
+    return create(
         key=key,
         value=b"" if keys_only else record.value,
         create=record.create,

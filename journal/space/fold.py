@@ -474,7 +474,7 @@ class Space:
 
     def may_propose(self, batch: RawBatch, writers: dict[bytes, Slot], keys: list[bytes]) -> bool:
         """Return whether the leader can propose ``batch`` without further checks; if so, append the keys that
-        it writes to ``keys``. Each offer must be a new, single put, conditional only on keys that are
+        it writes to ``keys``. Each offer must be new, a few puts, and conditional only on keys that are
         unchanged and that no proposed but unfolded slot writes (``writers``)."""
         client, offers = batch.client, batch.offers
         if client:

@@ -133,6 +133,9 @@ cpdef Py_ssize_t check(
     tuple offers, Py_ssize_t index, object low, object end, long long value_max, bint is_rising
 )
 
+@cython.locals(count=Py_ssize_t, position=Py_ssize_t, earlier=Py_ssize_t)
+cpdef bint are_plain(object mutations)
+
 @cython.locals(index=Py_ssize_t)
 cpdef Py_ssize_t changed_read(long long at, object reads, dict records, object load)
 
@@ -143,7 +146,8 @@ cpdef bint may_propose(
 
 @cython.locals(
     count=Py_ssize_t, reads=tuple, mutations=tuple, mutation=tuple, at=cython.longlong,
-    old=tuple, record=tuple, accepted=object, create=object, version=object,
+    old=tuple, record=tuple, accepted=object, create=object, version=object, olds=list,
+    position=Py_ssize_t,
 )
 cpdef Py_ssize_t accept(
     object offers, Py_ssize_t index, long long revision, long long compacted, dict records, object load,

@@ -1,9 +1,9 @@
 """The fast path: hot loops that validate, propose and apply plain offers, and that scan records. PURE.
 
-An offer is *plain* if it is a single put without a lease, and its only precondition, if any, is that the keys
-it read are unmodified. Nearly all offers are plain, and a node decides tens of thousands per second. Each
-loop runs while the offers are plain and pass its checks. It leaves the first other offer to the caller, which
-implements the full rules and reports the reason for a rejection.
+An offer is *plain* if it puts a few distinct keys without a lease, and its only precondition, if any, is that
+the keys it read are unmodified. Nearly all offers are plain, and a node decides tens of thousands per second.
+Each loop runs while the offers are plain and pass its checks. It leaves the first other offer to the caller,
+which implements the full rules and reports the reason for a rejection.
 
 If a C compiler is available, ``make setup`` compiles this same source with the types in ``plain.pxd``, so the
 rules have one implementation. Only the names imported from ``record`` when interpreted have a second, in C.
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from journal.space.record import Stored
 
 IS_COMPILED: Final = bool(cython.compiled)
+PUTS_MAX: Final = 8
+"""Puts in a plain offer. The fold cannot pause within one."""
 _KEY_BYTES_MAX: Final = KEY_BYTES_MAX
 _LABEL_CHARS_MAX: Final = LABEL_BYTES_MAX // 4
 """A label of this many characters fits the byte limit even at 4 bytes per character."""
@@ -52,7 +54,8 @@ _LOOKUPS_TOGETHER: Final = 64
 
 
 def check(offers: tuple[Any, ...], index: int, low: int, end: int, value_max: int, is_rising: bool) -> int:
-    """Validate offers from ``index`` on; return the index of the first that is not plain or exceeds a limit.
+    """Validate offers from ``index`` on; return the index of the first that exceeds a limit, or is not a
+    plain offer of one put and at most one read.
 
     Sequence numbers must be in ``range(low, end)``, and strictly increasing if ``is_rising``.
     """
@@ -92,6 +95,21 @@ def check(offers: tuple[Any, ...], index: int, low: int, end: int, value_max: in
     return index
 
 
+def are_plain(mutations: Sequence[Any]) -> bool:
+    """Return whether validated mutations are those of a plain offer."""
+    count = len(mutations)
+    if not 0 < count <= PUTS_MAX:
+        return False
+    for position in range(count):
+        mutation = mutations[position]
+        if mutation[0] or mutation[3]:  # not a put, or one with a lease
+            return False
+        for earlier in range(position):
+            if mutations[earlier][1] == mutation[1]:
+                return False
+    return True
+
+
 def changed_read(
     at: int, reads: Sequence[bytes], records: dict[bytes, Stored], load: Callable[[bytes], Stored]
 ) -> int:
@@ -118,14 +136,17 @@ def may_propose(
     written: list[bytes] = []
     for offer in offers:
         _sequence, _label, at, reads, ranges, expect, mutations = offer
-        if ranges or expect or len(mutations) != 1 or mutations[0][0]:
+        if ranges or expect or len(mutations) > PUTS_MAX:
             return False
         if reads and (at < compacted or changed_read(at, reads, records, load) >= 0):
             return False
         for key in reads:
             if key in writers:
                 return False
-        written.append(mutations[0][1])
+        for mutation in mutations:
+            if mutation[0]:
+                return False
+            written.append(mutation[1])
     keys += written
     return True
 
@@ -148,25 +169,26 @@ def accept(
     count = len(offers)
     while index < count:
         _sequence, _label, at, reads, ranges, expect, mutations = offers[index]
-        if ranges or expect or len(mutations) != 1:
-            break
-        mutation = mutations[0]
-        if mutation[0] or mutation[3]:  # not a put, or one with a lease
+        if ranges or expect or not are_plain(mutations):
             break
         if reads and (not compacted <= at <= revision or changed_read(at, reads, records, load) >= 0):
             break
-        key = mutation[1]
-        old = records.get(key) or load(key)
-        version = old[VERSION]
-        if old[BOUND_TO]:
-            break
+        olds = []
+        for mutation in mutations:
+            old = records.get(mutation[1]) or load(mutation[1])
+            if old[BOUND_TO]:
+                return index
+            olds.append(old)
         revision += 1
         accepted = revision
-        if version or old[MODIFIED] > compacted:
-            superseded.append((key, accepted, old))
-        create = old[CREATED] if version else accepted
-        record = succeed(old, create, accepted, version + 1, 0, mutation[2], compacted)
-        records[key] = changed[key] = record
+        for position in range(len(olds)):
+            mutation, old = mutations[position], olds[position]
+            key, version = mutation[1], old[VERSION]
+            if version or old[MODIFIED] > compacted:
+                superseded.append((key, accepted, old))
+            create = old[CREATED] if version else accepted
+            record = succeed(old, create, accepted, version + 1, 0, mutation[2], compacted)
+            records[key] = changed[key] = record
         verdicts.append(accepted)
         index += 1
     return index

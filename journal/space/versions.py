@@ -40,7 +40,6 @@ from journal.space.range_set import between
 from journal.space.recent import RecentKeys
 from journal.space.record import (
     ABSENT,
-    BOUND_TO,
     CREATED,
     MODIFIED,
     ORDINAL,
@@ -61,7 +60,7 @@ from journal.storage import Reader, Write
 from journal.storage.checksum import crc32
 from journal.storage.records import CHECKSUM, CURRENT, HISTORY, NUMBER, SWEPT, verify_checksum, with_checksum
 from journal.storage.state import State
-from journal.types import Revision, Slot
+from journal.types import Slot
 from journal.versions import Record as Record
 
 CACHED_PER_SLOT_MAX: Final = 16_384
@@ -642,13 +641,7 @@ def _records(versions: Iterable[tuple[bytes, Stored]]) -> list[Write]:
 
 
 def public_record(record: Stored) -> Record:
-    return Record(
-        Revision(record[CREATED]),
-        Revision(record[MODIFIED]),
-        record[VERSION],
-        record[BOUND_TO],
-        value_of(record),
-    )
+    return tuple.__new__(Record, (*record[:PAYLOAD], value_of(record)))  # a third of the constructor's time
 
 
 def _next_after(keys: Iterator[bytes], key: bytes) -> bytes | None:

@@ -10,14 +10,15 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Any, Final
 
-from journal.offers import ADJUST, DELETE_RANGE, LEASE_REVOKE, PUT, SET_ADD, SET_REMOVE
+from journal.offers import ADJUST, DELETE_RANGE, LEASE_REVOKE, SET_ADD, SET_REMOVE
+from journal.space.plain import PUTS_MAX, are_plain
 
 type Steps[T] = Generator[int, None, T]
 """Incremental work: a generator that yields the cost of each step and returns the final result."""
 
 PLAIN: Final = 1
 OFFER: Final = 4
-"""Base cost of an offer that misses the fast path for single puts, excluding its operations."""
+"""Base cost of an offer that misses the fast path, excluding its operations."""
 OPERATION: Final = 3
 """Cost of a condition, a mutation, or each key that one of them touches."""
 UNKNOWN: Final = 1 << 40
@@ -36,10 +37,8 @@ STATE_DEPENDENT: Final = frozenset((DELETE_RANGE, LEASE_REVOKE, ADJUST, SET_ADD,
 def work_of(offer: Sequence[Any]) -> int:
     """Return the cost of an offer (packed form), plus ``UNKNOWN`` if part of it depends on the state."""
     _sequence, _label, _at, reads, ranges, expect, mutations = offer
-    if len(mutations) == 1 and not ranges and not expect and len(reads) <= 1:
-        (mutation,) = mutations
-        if mutation[0] == PUT and not mutation[3]:
-            return PLAIN
+    if not ranges and not expect and len(reads) <= PUTS_MAX and are_plain(mutations):
+        return PLAIN * (len(mutations) + max(0, len(reads) - 1))
     work = OFFER + OPERATION * (len(reads) + len(ranges) + len(expect) + len(mutations))
     if ranges:
         return UNKNOWN + work

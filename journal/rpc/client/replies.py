@@ -82,4 +82,4 @@ def record_of(record: pb.Record) -> Record | None:
 
 
 def present(record: pb.Record) -> Record:
-    return Record(Revision(record.create), Revision(record.mod), record.version, record.lease, record.value)
+    return tuple.__new__(Record, (record.create, record.mod, record.version, record.lease, record.value))

@@ -115,18 +115,18 @@ class Service:
 
     def _get(self, request: pb.GetRequest, at: Revision | None) -> pb.GetReply:
         revision = self._readable(at)
-        records = []
-        bytes_left = self._edge.limits.get_bytes_max
+        reply = pb.GetReply(revision=revision, history=self._node.history)
+        bytes_left, get, add = self._edge.limits.get_bytes_max, self._node.space.get, reply.records.add
         for key in request.keys:
-            record = self._node.space.get(key, at)
+            record = get(key, at)
             bytes_left -= len(key) + (len(record.value) if record is not None else 0)
             if bytes_left < 0:
                 raise InvalidRequest(
                     "keys",
                     f"the values are over get_bytes_max={self._edge.limits.get_bytes_max}: get fewer keys",
                 )
-            records.append(pack_record(key, record))
-        return pb.GetReply(revision=revision, records=records, history=self._node.history)
+            pack_record(key, record, create=add)
+        return reply
 
     async def scan(self, request: pb.ScanRequest, _caller: Caller) -> pb.ScanReply:
         scan, page = await self._begin_scan(request), Page()

@@ -134,6 +134,9 @@ def test_work_estimate_of_an_offer_grows_with_its_operations() -> None:
         return work_of(offer_to_raw(1, Offer(mutations=mutations, **conditions)))
 
     assert cost(Put(b"a", b"")) == cost(Put(b"a", b""), reads=(b"a",), at=1) == PLAIN
+    assert cost(Put(b"a", b""), Put(b"b", b""), reads=(b"a", b"b"), at=1) == 3 * PLAIN
+    assert cost(Put(b"a", b""), Put(b"a", b"")) == OFFER + 2 * OPERATION
+    assert cost(*(Put(b"%d" % number, b"") for number in range(9))) == OFFER + 9 * OPERATION
     assert cost(Put(b"a", b"", 7)) == OFFER + OPERATION
     assert cost(Put(b"a", b""), Put(b"b", b""), expect=((b"a", 0),)) == OFFER + 3 * OPERATION
     assert cost(DeleteRange(b"a", b"b")) == UNKNOWN + OFFER + OPERATION

@@ -89,10 +89,12 @@ KEYS = [b"a", b"b", b"c"]
 @st.composite
 def offers(draw: st.DrawFn) -> tuple[Any, ...]:
     key = st.sampled_from(KEYS)
-    put = Put(draw(key), draw(st.binary(max_size=3)), draw(st.sampled_from([0, 0, 0, 0, 7])))
+    put = st.builds(Put, key, st.binary(max_size=3), st.sampled_from([0, 0, 0, 0, 7]))
     reads = tuple(draw(st.lists(key, max_size=2)))
     ranges = ((b"a", b"b"),) if draw(st.integers(0, 9)) == 9 else ()
-    return offer_to_raw(0, Offer((put,) * draw(st.sampled_from([1, 1, 1, 1, 2])), reads, ranges, at=draw(AT)))
+    return offer_to_raw(
+        0, Offer(tuple(draw(st.lists(put, min_size=1, max_size=3))), reads, ranges, at=draw(AT))
+    )
 
 
 AT = st.integers(90, 130)
