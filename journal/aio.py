@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 from journal.client import Journal, Lease, SnapshotPage, Transaction
 from journal.client.facade import Awaiting, Facade, ReplicaFacade, TailFacade
 from journal.client.journal import DEFAULT, Timeout
-from journal.client.portal import Block, Inbox, Portal, Settings
+from journal.client.portal import Block, ClientThread, Inbox, Outbox, Portal, Settings, at_end_of_round
 from journal.client.turns import Signal
 from journal.connection import LINEARIZABLE, Consistency, ScanReply, TailMessage
 
@@ -51,6 +51,13 @@ def _resolve(future: asyncio.Future[None]) -> None:
         future.set_result(None)
 
 
+def _wake(inbox: Inbox, future: asyncio.Future[None]) -> None:
+    if asyncio._get_running_loop() is future.get_loop():
+        _resolve(future)
+    else:
+        inbox.post(partial(_resolve, future))
+
+
 async def _wait_at_most(future: asyncio.Future[None], timeout_s: float) -> None:
     timer = future.get_loop().call_later(timeout_s, _resolve, future)
     try:
@@ -62,14 +69,21 @@ async def _wait_at_most(future: asyncio.Future[None], timeout_s: float) -> None:
 class _AsyncioPortal(Portal):
     _latest_loop: tuple[asyncio.AbstractEventLoop, Inbox] | None = None
     """The event loop of the last call, and the inbox through which its tasks are woken."""
+    _latest_outbox: tuple[asyncio.AbstractEventLoop, Outbox] | None = None
 
     def signal(self, timeout_s: float | None = None) -> Signal:
         loop, latest = asyncio.get_running_loop(), self._latest_loop
         if latest is None or latest[0] is not loop:
-            latest = self._latest_loop = loop, Inbox(loop.call_soon_threadsafe)
+            latest = self._latest_loop = loop, Inbox(partial(at_end_of_round, loop.call_soon_threadsafe))
         woken = loop.create_future()
-        wake = partial(latest[1].post, partial(_resolve, woken))
+        wake = partial(_wake, latest[1], woken)
         return wake, (lambda: woken) if timeout_s is None else partial(_wait_at_most, woken, timeout_s)
+
+    def outbox(self, thread: ClientThread) -> Outbox:
+        loop, latest = asyncio.get_running_loop(), self._latest_outbox
+        if latest is None or latest[0] is not loop or latest[1].thread is not thread:
+            latest = self._latest_outbox = loop, Outbox(thread, loop.call_soon)
+        return latest[1]
 
     def caller(self) -> object:
         return asyncio.current_task()

@@ -93,13 +93,14 @@ class GetBatcher:
         self._nursery = nursery
         self._now = trio.lowlevel.current_clock().current_time
         self._queues: dict[Terms, _Queue] = {}
+        self._was_shared = False  # the last request was: more gets are then likely in this round, too
 
     async def get(
         self, keys: Sequence[bytes], at: int | None, consistency: Consistency, timeout_s: float | None
     ) -> GetReply:
         """Return the records of ``keys``. Raises the same errors as ``Reads.get_many``."""
         terms = at, consistency, timeout_s
-        if terms not in self._queues:  # nothing to share a request with: save the switches between tasks
+        if terms not in self._queues and not self._was_shared:  # a lone get saves the switches between tasks
             queue = self._queues[terms] = _Queue()
             queue.calls += 1
             try:
@@ -157,7 +158,7 @@ class GetBatcher:
         queue.has_sender = False
         batch = queue.take()
         self._start_sender(terms, queue)
-        request = _Request(len(batch))
+        request, self._was_shared = _Request(len(batch)), len(batch) > 1 or queue.calls > 1
         for get in batch:
             get.request = request
         try:

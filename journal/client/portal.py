@@ -123,6 +123,30 @@ class Inbox:
         self._after()
 
 
+class _BeforeWait(trio.abc.Instrument):
+    """Functions that a client's thread runs when it has nothing else to do in this round."""
+
+    def __init__(self) -> None:
+        self.functions: deque[Callable[[], object]] = deque()
+
+    def before_io_wait(self, timeout: float) -> None:
+        while self.functions:
+            with suppress(RuntimeError):  # the event loop that it wakes is closed
+                self.functions.popleft()()
+
+
+_client_thread = threading.local()
+
+
+def at_end_of_round(wake: Callable[..., object], *arguments: object) -> None:
+    """Wake another thread's event loop. A client's thread finishes its round first: the woken thread would
+    take the GIL, and handle the first result of a batch apart from the others."""
+    if (before_wait := getattr(_client_thread, "before_wait", None)) is None:
+        wake(*arguments)
+    else:
+        before_wait.functions.append(partial(wake, *arguments))
+
+
 class ClientThread:
     """The thread that runs one trio client in one process, until ``stop``."""
 
@@ -189,14 +213,16 @@ class ClientThread:
                 raise self._error
 
     def _run(self, opening: connect, seen: int) -> None:
+        before_wait = _client_thread.before_wait = _BeforeWait()
         try:
-            trio.run(self._main, opening, seen)
+            trio.run(self._main, opening, seen, instruments=[before_wait])
         except BaseException as error:
             self._error = error
         finally:
             self.is_stopped = True
             _running.pop(self, None)
             self._started.set()
+            before_wait.before_io_wait(0)
 
     async def _main(self, opening: connect, seen: int) -> None:
         async with opening as self.journal, trio.open_nursery() as self.nursery:
@@ -353,20 +379,55 @@ class Portal(ABC):
         _forget_ended_blocks()
         return [block for block in blocks if block.thread is thread and block.encloses_caller(self)]
 
+    def outbox(self, thread: ClientThread) -> Outbox:
+        """Return the outbox for the caller's next call."""
+        return Outbox(thread)
+
     async def _hand_over[T](self, thread: ClientThread, call: _Call[T]) -> T:
         if thread.is_current:
             raise RuntimeError(
                 "a condition or listener runs in the client's thread, and cannot call the client"
             )
         call.wake, woken = self.signal()
+        outbox = self.outbox(thread)
         try:
-            if not thread.soon(call.start):
-                raise _closed()
+            outbox.add(call)
             await woken()
         except BaseException:
+            outbox.send()  # so that the call starts before it is cancelled
             thread.soon(call.cancel)
             raise
         return call.result.unwrap()
+
+
+class Outbox:
+    """Calls that are handed over to a client's thread together."""
+
+    def __init__(
+        self, thread: ClientThread, schedule: Callable[[Callable[[], None]], object] | None = None
+    ) -> None:
+        """With the ``schedule`` of an event loop, calls wait for those that its other ready tasks make."""
+        self.thread = thread
+        self._schedule = schedule
+        self._calls: list[_Call[Any]] = []
+
+    def add(self, call: _Call[Any]) -> None:
+        self._calls.append(call)
+        if self._schedule is None:
+            self.send()
+        elif len(self._calls) == 1:
+            self._schedule(partial(self._schedule, self.send))  # those tasks may wake or start others
+
+    def send(self) -> None:
+        calls, self._calls = self._calls, []
+        if calls and not self.thread.soon(partial(_start_all, calls)):
+            for call in calls:
+                call._end(outcome.Error(_closed()))
+
+
+def _start_all(calls: Sequence[_Call[Any]]) -> None:
+    for call in calls:
+        call.start()
 
 
 class _Call[T](ABC):

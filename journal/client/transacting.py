@@ -12,6 +12,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -144,13 +145,13 @@ async def _run[T](function: Callable[[Transaction], Awaitable[T]], transaction: 
     """Run the function once, and end its transaction. Raises ``TypeError`` for the wrong kind of function."""
     try:
         running = function(transaction)
-        if not inspect.isawaitable(running):
+        if type(running) is not CoroutineType and not inspect.isawaitable(running):
             raise TypeError("transact expected an async function, under trio and asyncio")
         value = await running
         await transaction._run_deferred()
     finally:
         transaction._end()
-    if inspect.iscoroutine(value):
+    if type(value) is CoroutineType:
         value.close()
         raise TypeError(
             "transact's function returned a coroutine, which would never run in the transaction:"

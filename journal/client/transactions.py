@@ -255,7 +255,7 @@ class Transaction:
 
     def put(self, key: bytes, value: bytes, *, lease: int = 0, ttl_s: float | None = None) -> None:
         """Set ``key``. ``lease`` and ``ttl_s`` are as for ``Journal.put``."""
-        if not isinstance(value, bytes | bytearray | memoryview):
+        if not isinstance(value, (bytes, bytearray, memoryview)):
             raise InvalidRequest("value", f"must be bytes, not {type(value).__name__}")
         if ttl_s is not None:
             check_ttl(ttl_s, lease)

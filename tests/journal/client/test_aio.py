@@ -104,7 +104,8 @@ async def test_lock_acquired_just_as_its_waiter_is_cancelled_is_released(way, cl
 
     async with opened(cluster) as journal:
         waiter = asyncio.create_task(wait())
-        await asyncio.sleep(0)
+        for _ in range(3):  # until the call is handed over; then this loop is blocked
+            await asyncio.sleep(0)
         until(lambda: any(node.tails for node in cluster.nodes.values()), "the holder's watch")
         await cancelled(waiter)
         assert not cluster.journal.leases

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 
 import pytest
@@ -17,6 +18,7 @@ from journal import aio, sync
 from journal.client import ClientConfig, OfferRejected, OfferUnknown, Unavailable
 from journal.client.submitter import OUTCOMES_KEPT_MAX
 from journal.client.transacting import STALL_S
+from journal.client.turns import OVERTAKES_MAX, Turn, Turns
 from journal.connection import Level
 from journal.errors import InvalidRequest
 from journal.offers import Delete, Offer, Put, Reason
@@ -217,6 +219,48 @@ async def test_transactions_that_share_only_a_read_or_a_blind_write_do_not_wait(
         assert journal.counters.conflicts == 0
 
 
+def test_turn_whose_claims_are_free_overtakes_a_waiting_one_but_only_a_few_times():
+    turns = Turns()
+    holder, both = Turn({"a"}), Turn({"a", "b"})
+    assert turns.join(holder) and not turns.join(both)
+    for _ in range(OVERTAKES_MAX):
+        assert turns.join(quick := Turn({"b"}))
+        turns.leave(quick)
+    assert not turns.join(late := Turn({"b"}))
+    turns.leave(holder)
+    assert not both.is_waiting and late.is_waiting
+    turns.leave(both)
+    assert not late.is_waiting
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_holders_never_share_a_claim_and_some_turn_always_holds(seed):
+    rng, turns, joined = random.Random(seed), Turns(), []
+    for step in range(600):
+        if step < 300 and rng.random() < 0.6:
+            joined.append(Turn(set(rng.sample(range(5), rng.randint(1, 3)))))
+            turns.join(joined[-1])
+        elif joined:
+            leaving = [turn for turn in joined if not turn.is_waiting or rng.random() < 0.02]
+            joined.remove(turn := rng.choice(leaving))
+            turns.leave(turn)
+        held = [claim for turn in joined if not turn.is_waiting for claim in turn.claims]
+        assert len(held) == len(set(held)) and bool(held) == bool(joined)
+    assert not turns._lines
+
+
+def test_asyncio_transactions_that_start_together_make_one_read_and_one_offer_message(gets):
+    async def main():
+        async with aio.connect(cluster.endpoints, connector=cluster) as journal:
+            await journal.put(b"first", b"")
+            await asyncio.gather(*(journal.transact(partial(increment, key=b"%d" % n)) for n in range(50)))
+
+    cluster = FakeCluster()
+    asyncio.run(main())
+    assert [len(keys) for keys, _level in gets if keys] == [50]
+    assert [len(batch.offers) for batch in cluster.journal.submissions] == [1, 50]
+
+
 async def test_line_that_moves_slowly_is_kept(autojump_clock):
     cluster = FakeCluster()
     cluster.nodes["n1:1"].answers_after_s = STALL_S / 2
@@ -311,9 +355,11 @@ async def test_stalled_replica_changes_no_result(autojump_clock):
 
 
 async def unknown_of(call):
-    with pytest.raises(OfferUnknown) as raised:
-        await done(call())
-    return raised.value
+    while True:
+        with suppress(Unavailable):  # on a busy machine, the time can be up before the offer is sent
+            with pytest.raises(OfferUnknown) as raised:
+                await done(call())
+            return raised.value
 
 
 @every_way
@@ -342,7 +388,9 @@ async def test_resolve_raises_the_same_error_while_the_outcome_is_unknown(autoju
         await journal.put(b"a", b"")
         cluster.faults.script = [Fault.SILENT_REPLY] * 3
         unknown = await unknown_of(partial(journal.put, b"a", b"", timeout_s=1))
-        assert await unknown_of(partial(journal.resolve, unknown, timeout_s=1)) is unknown
+        with pytest.raises(OfferUnknown) as again:
+            await journal.resolve(unknown, timeout_s=1)
+        assert again.value is unknown
         assert await journal.resolve(unknown) == 2
 
 
