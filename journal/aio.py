@@ -20,9 +20,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
+from journal.client.client_thread import ClientThread, Inbox, Settings, at_end_of_round
 from journal.client.facade import Awaiting, Facade, ReplicaFacade, TailFacade
+from journal.client.handover import Outbox
 from journal.client.journal import DEFAULT, Timeout
-from journal.client.portal import Block, ClientThread, Inbox, Outbox, Portal, Settings, at_end_of_round
+from journal.client.portal import Block, Portal
 from journal.client.turns import Signal
 from journal.connection import LINEARIZABLE, Consistency, ScanReply, TailMessage
 

@@ -23,10 +23,11 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
+from journal.client.client_thread import CLOSE_TIMEOUT_S as CLOSE_TIMEOUT_S
+from journal.client.client_thread import Settings
 from journal.client.facade import Blocking, Facade, ReplicaFacade, TailFacade, finish
 from journal.client.journal import DEFAULT, Timeout
-from journal.client.portal import CLOSE_TIMEOUT_S as CLOSE_TIMEOUT_S
-from journal.client.portal import Block, Portal, Settings
+from journal.client.portal import Block, Portal
 from journal.client.turns import Signal
 from journal.connection import LINEARIZABLE, Consistency, ScanReply, TailMessage
 from journal.offers import Member, Number

@@ -11,8 +11,8 @@
 * ``members``: member discovery and membership changes. ``leader``: other leader-only requests.
 * ``background``: tasks that last as long as a tail, a replica or a lease.
 * ``reachability``, ``cert_renewal``: outage logging and certificate renewal, for long-running processes.
-* ``portal``, ``facade``: the client in a thread, and its methods, for ``journal.aio`` and ``journal.sync``.
-  ``caller``: what transactions need of either side.
+* ``client_thread``, ``handover``, ``portal``, ``facade``: for ``journal.aio`` and ``journal.sync``, the
+  client in a thread, calls into it, their callers' side, and its methods. ``caller``: what transactions need.
 * ``run``: ``trio.run`` with gRPC in the same thread.
 
 Nothing here imports grpc: nodes are reached through ``journal.connection``.

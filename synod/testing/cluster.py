@@ -25,7 +25,7 @@ from typing import Literal, Unpack
 import trio
 
 from journal import aio, client, sync
-from journal.client.portal import Settings
+from journal.client.client_thread import Settings
 from journal.errors import JournalError
 from synod.chaos.faults import INJECTORS
 from synod.chaos.harness import FAILURES, READY_TIMEOUT_S, Harness

@@ -13,7 +13,7 @@ import warnings
 import trio
 
 from journal import aio, client, recipes, sync
-from journal.client import portal
+from journal.client import client_thread
 from journal.connection import NotSent
 from journal.errors import RevisionInFuture
 from journal.offers import Put
@@ -118,7 +118,7 @@ if not pid:  # it has left the block without an error
 
 # While the client's thread holds a lock that the child needs.
 lock, is_holding, has_forked = threading.Lock(), threading.Event(), threading.Event()
-portal.FORK_TIMEOUT_S = 60
+client_thread.FORK_TIMEOUT_S = 60
 
 
 async def busy(_journal):

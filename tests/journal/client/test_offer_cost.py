@@ -16,7 +16,7 @@ import trio.testing
 from journal import aio, recipes
 from journal.client import ClientConfig, LeaseLost, OfferUnknown, connect
 from journal.client.background import OrderedCalls
-from journal.client.portal import Inbox
+from journal.client.client_thread import Inbox
 from journal.client.submitter import Submitter
 from journal.errors import Unavailable
 from journal.intake.gate import unpack_batch

@@ -11,7 +11,7 @@ import pytest
 
 from journal import aio, client, recipes, sync
 from journal.client import LeaseLost, OfferId, OfferRejected, OffersUnresolved, OfferUnknown, SnapshotPage
-from journal.client.portal import Settings
+from journal.client.client_thread import Settings
 from journal.client.replica import Replica
 from journal.connection import NotSent
 from journal.errors import InvalidRequest, JournalError, RevisionInFuture, Unavailable

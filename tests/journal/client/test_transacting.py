@@ -224,9 +224,11 @@ def test_turn_whose_claims_are_free_overtakes_a_waiting_one_but_only_a_few_times
     holder, both = Turn({"a"}), Turn({"a", "b"})
     assert turns.join(holder) and not turns.join(both)
     for _ in range(OVERTAKES_MAX):
-        assert turns.join(quick := Turn({"b"}))
+        quick = Turn({"b"})
+        assert turns.join(quick)
         turns.leave(quick)
-    assert not turns.join(late := Turn({"b"}))
+    late = Turn({"b"})
+    assert not turns.join(late)
     turns.leave(holder)
     assert not both.is_waiting and late.is_waiting
     turns.leave(both)
