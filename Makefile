@@ -62,7 +62,7 @@ setup-tests: ## Install what test-system needs: Docker, FUSE, a C++ compiler (De
 
 .PHONY: dist
 dist: $(STAMP) ## Build the wheels of Synod and of its client, and dist/synod-….run, which installs Synod offline
-	@$(BIN)/python scripts/client_wheel.py dist
+	@$(BIN)/python -m scripts.client_wheel dist
 	@$(BIN)/python scripts/dist.py dist
 
 lock: ## Pin the newest versions that pyproject.toml allows (needs uv)

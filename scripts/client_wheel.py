@@ -1,4 +1,4 @@
-"""Build ``synod-client``, a pure-Python wheel of the client: ``python scripts/client_wheel.py DIRECTORY``.
+"""Build ``synod-client``, a pure-Python wheel of the client: ``python -m scripts.client_wheel DIRECTORY``.
 
 It holds the package ``journal``, and requires only what the clients and the recipes import. The version and
 the bounds are those of ``pyproject.toml``.
@@ -7,7 +7,6 @@ the bounds are those of ``pyproject.toml``.
 from __future__ import annotations
 
 import shutil
-import subprocess
 import sys
 import tempfile
 import tomllib
@@ -15,6 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from packaging.requirements import Requirement
+
+from scripts.dist import run_backend
 
 ROOT = Path(__file__).resolve().parents[1]
 REQUIRED = "cryptography hpack msgpack outcome protobuf sniffio sortedcontainers structlog trio"
@@ -66,12 +67,7 @@ def build(directory: Path) -> Path:
         with Path(work, "journal/__init__.py").open("a") as file:
             file.write(CONFLICT_CHECK)
         Path(work, "setup.py").write_text(f"import setuptools\nsetuptools.setup(**{setup_arguments()!r})\n")
-        script = "import sys, setuptools.build_meta as backend; print(backend.build_wheel(sys.argv[1]))"
-        command = [sys.executable, "-c", script, str(directory.absolute())]
-        done = subprocess.run(command, cwd=work, capture_output=True, text=True, check=False)
-    if done.returncode:
-        sys.exit(f"dist: the client's wheel could not be built:\n{done.stderr}")
-    return directory / done.stdout.splitlines()[-1]
+        return run_backend(Path(work), directory)
 
 
 if __name__ == "__main__":

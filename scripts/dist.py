@@ -51,6 +51,11 @@ def build_wheel(packages: list[str], folder: Path, work: Path) -> Path:
         shutil.copytree(ROOT / name, work / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("pyproject.toml", "setup.py", "README.md", "CHANGELOG.md", "LICENSE"):
         shutil.copy(ROOT / name, work)
+    return run_backend(work, folder)
+
+
+def run_backend(work: Path, folder: Path) -> Path:
+    """Build the project in ``work`` as a wheel in ``folder``, and return its path."""
     script = "import sys, setuptools.build_meta as it; print(it.build_wheel(sys.argv[1]))"
     command = [sys.executable, "-c", script, str(folder.absolute())]
     done = subprocess.run(command, cwd=work, capture_output=True, text=True, check=False)

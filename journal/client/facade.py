@@ -111,7 +111,9 @@ def _offering[**P, T](
 
 async def _resolve(portal: Portal, unknown: OfferUnknown, *, timeout_s: Timeout = None) -> Any:
     return await resolve(
-        unknown, lambda offer: portal.call(methodcaller("outcome", offer, timeout_s=timeout_s))
+        unknown,
+        portal.thread.journal._submitter.client,
+        lambda offer: portal.call(methodcaller("outcome", offer, timeout_s=timeout_s)),
     )
 
 

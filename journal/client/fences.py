@@ -11,14 +11,14 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
-from journal.client.errors import LeaseLost
+from journal.client.errors import LeaseLost, OffersUnresolved
 from journal.connection import LINEARIZABLE
+from journal.errors import JournalError, Unavailable
 from journal.offers import Offer, Reason, Rejected, Verdict
 
 if TYPE_CHECKING:
     from journal.client.reads import Reads
     from journal.client.submitter import Submitter
-    from journal.errors import JournalError
     from journal.versions import Record
 
 
@@ -52,7 +52,8 @@ LIFTED: ContextVar[tuple[Fence, ...]] = ContextVar("journal.client.fences.lifted
 
 def add_fence(fence: Fence) -> None:
     """Fence the current task. This replaces the fence of an earlier, ended block of the same lock."""
-    kept = [other for other in FENCES.get() if not (other.has_ended and other.name == fence.name)]
+    lock = fence.client, fence.name
+    kept = [other for other in FENCES.get() if not (other.has_ended and (other.client, other.name) == lock)]
     FENCES.set((*kept, fence))
 
 
@@ -115,8 +116,46 @@ async def offer_fenced(
         result = await submitter.offer(with_fences(offer, fences), timeout_s)
         if (fence := failed_fence(offer, fences, result)) is None:
             return result
-        assert isinstance(result, Rejected)
-        record = await reads.get(fence.key, None, LINEARIZABLE, timeout_s) if result.revision else None
-        if record is None or not fence.is_held(record):
-            raise fence.loss()
-        fence.revision = record.mod
+        await _refresh(fence, result, reads, timeout_s)
+
+
+async def offer_many_fenced(
+    submitter: Submitter, reads: Reads, offers: Sequence[Offer], timeout_s: float | None
+) -> list[Verdict]:
+    """Like ``offer_fenced``, for independent offers. Raises ``OffersUnresolved``, too."""
+    fences, offers = fences_of(submitter.client), list(offers)
+    results: dict[int, Verdict | JournalError] = {}
+    indexes: Sequence[int] = range(len(offers))
+    while indexes:
+        try:
+            verdicts: Sequence[Verdict | JournalError] = await submitter.offer_many(
+                [with_fences(offers[index], fences) for index in indexes], timeout_s
+            )
+        except OffersUnresolved as unresolved:
+            verdicts = unresolved.verdicts
+        results.update(zip(indexes, verdicts, strict=True))
+        failed = {
+            index: fence
+            for index in indexes
+            if (fence := failed_fence(offers[index], fences, results[index]))
+        }
+        indexes = list(failed)
+        try:
+            for fence, index in {fence: index for index, fence in failed.items()}.items():
+                await _refresh(fence, results[index], reads, timeout_s)
+        except Unavailable as error:  # it applies only to these offers
+            results.update(dict.fromkeys(indexes, error))
+            break
+    final = [result for result in results.values() if not isinstance(result, JournalError)]
+    if len(final) < len(results):
+        raise OffersUnresolved(list(results.values()))
+    return final
+
+
+async def _refresh(fence: Fence, rejected: object, reads: Reads, timeout_s: float | None) -> None:
+    """Update a fence that failed only because its key has a new value. Otherwise raise ``LeaseLost``."""
+    assert isinstance(rejected, Rejected)
+    record = await reads.get(fence.key, None, LINEARIZABLE, timeout_s) if rejected.revision else None
+    if record is None or not fence.is_held(record):
+        raise fence.loss()
+    fence.revision = record.mod

@@ -41,7 +41,7 @@ class Outbox:
     """Calls that are handed over to a client's thread together."""
 
     def __init__(
-        self, thread: ClientThread, schedule: Callable[[Callable[[], None]], object] | None = None
+        self, thread: ClientThread, schedule: Callable[[Callable[[], object]], object] | None = None
     ) -> None:
         """With the ``schedule`` of an event loop, calls wait for those that its other ready tasks make."""
         self.thread = thread

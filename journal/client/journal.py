@@ -28,7 +28,7 @@ from journal.client.caller import Caller, trio_signal
 from journal.client.config import ClientConfig
 from journal.client.errors import OfferId, OfferRejected, OfferUnknown
 from journal.client.expiry import Expiry, check_ttl
-from journal.client.fences import FENCES, fences_of, offer_fenced, unfenced, with_fences
+from journal.client.fences import FENCES, offer_fenced, offer_many_fenced, unfenced
 from journal.client.leader import call_leader
 from journal.client.leases import CANCELLING_LEASES, Lease, grant
 from journal.client.leases import GRANT_ATTEMPTS_MAX as GRANT_ATTEMPTS_MAX
@@ -141,10 +141,11 @@ class Journal:
 
         They are submitted in order, and in the absence of failures decided in order; if an offer must follow
         another, wait for that one's verdict first. Raises ``OffersUnresolved``, which holds each outcome, if
-        some have no verdict. Inside the block of a lock that is lost, each is rejected (``EXPECT``).
+        some have no verdict. Inside a lock's block, raises ``LeaseLost`` if some were rejected because the
+        lock is no longer held; the others may be committed.
         """
-        if fences := fences_of(self._submitter.client):
-            offers = [with_fences(offer, fences) for offer in offers]
+        if FENCES.get():
+            return await offer_many_fenced(self._submitter, self._reads, offers, self._timeout(timeout_s))
         return await self._submitter.offer_many(offers, self._timeout(timeout_s))
 
     async def put(
@@ -211,10 +212,11 @@ class Journal:
         """Wait for the verdict of the offer that raised ``unknown``. If it was committed, return the result
         of ``transact``'s function, or for any other call the revision.
 
-        Raises ``Unavailable`` if it never commits, so that the call may be repeated; ``OfferRejected`` as the
-        call would have; and ``unknown`` again after ``timeout_s``, or if the outcome cannot be known.
+        Raises ``Unavailable`` if it never commits, so that the call may be repeated; for a plain offer that
+        was rejected, ``OfferRejected``. Raises ``unknown`` again after ``timeout_s``, or if the outcome
+        cannot be known, as for another client's offer that has not arrived.
         """
-        return await resolve(unknown, partial(self.outcome, timeout_s=timeout_s))
+        return await resolve(unknown, self._submitter.client, partial(self.outcome, timeout_s=timeout_s))
 
     async def transact[T](
         self,
@@ -232,9 +234,11 @@ class Journal:
         ``timeout_s`` applies to each read and to the commit separately.
 
         The outcome is strictly serializable, whether it is a commit, a result without writes, or an
-        exception. Every run sees values that existed together, but a run that is then repeated may have seen
-        stale ones, so the function must have no side effects. A client's transactions that update the same
-        keys take turns. With a ``replica`` of this client, the first run reads from that, with no round trip.
+        exception other than a cancellation. Every run sees values that existed together, but a run that is
+        then repeated may have seen stale ones, so the function must have no side effects.
+
+        A client's transactions that update the same keys take turns, and wait while their line moves. With a
+        ``replica`` of this client, the first run reads from that, with no round trip.
         """
         reads, timeout = self._reads, self._timeout(timeout_s)
         caller = Caller(

@@ -10,7 +10,7 @@ This runs in the application's task or thread, and waits only through its ``Call
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
@@ -20,7 +20,7 @@ import trio
 from journal.client.errors import LeaseLost, OfferRejected, OfferUnknown
 from journal.client.transactions import RETRIED, Transaction
 from journal.client.turns import Turn
-from journal.errors import InvalidRequest, JournalError, OfferInvalid, Unavailable
+from journal.errors import InvalidRequest, JournalError, OfferInvalid, RevisionCompacted, Unavailable
 from journal.offers import Expired, Offer, Rejected, Verdict
 from journal.types import Revision
 
@@ -42,7 +42,7 @@ class Transactor:
     def __init__(self, router: Router) -> None:
         self._router = router
         self._now = trio.lowlevel.current_clock().current_time
-        self._writers: set[Hashable] = set()
+        self._writers: set[object] = set()
 
     async def transact[T](
         self,
@@ -83,11 +83,10 @@ class Transactor:
                     stall_s = STALL_S + 2 * (self._now() - began)
                     if (offer := transaction.offer()) is None and transaction._expected:
                         await transaction._check_expected()
-                except Exception as error:
-                    if transaction._compacted is None or is_last:
-                        self._writers.discard(code)
-                        if isinstance(error, Unavailable | LeaseLost) or await transaction._confirm():
-                            raise
+                except (Exception, SystemExit) as error:
+                    self._writers.discard(code)
+                    if await _is_final(transaction, error, is_last):
+                        raise
                     may_be_stale = False
                 else:
                     may_be_stale = offer is not None
@@ -113,11 +112,15 @@ class Transactor:
                         turns.join(turn)
                     await turns.wait(turn, caller.signal, stall_s)
                 replica, likely_keys = None, [*transaction._keys]
+        except Unavailable, OfferUnknown:  # those behind it would fail too, but one after another
+            if turn is not None:
+                turns.dissolve(turn)
+            raise
         finally:
             if turn is not None:
                 turns.leave(turn)
 
-    def _note_run(self, code: Hashable, *, has_written: bool) -> None:
+    def _note_run(self, code: object, *, has_written: bool) -> None:
         if not has_written:
             self._writers.discard(code)
         elif code not in self._writers:
@@ -134,11 +137,11 @@ class Transactor:
             await wait()
 
 
-def _code_of(function: object) -> Hashable:
+def _code_of(function: object) -> object:
     """Return what all closures and partial applications of one function have in common."""
     while isinstance(function, partial):
         function = function.func
-    return getattr(function, "__code__", None) or type(function)
+    return getattr(function, "__code__", type(function))
 
 
 async def _run[T](function: Callable[[Transaction], Awaitable[T]], transaction: Transaction) -> T:
@@ -151,13 +154,23 @@ async def _run[T](function: Callable[[Transaction], Awaitable[T]], transaction: 
         await transaction._run_deferred()
     finally:
         transaction._end()
-    if type(value) is CoroutineType:
+    if isinstance(value, CoroutineType):
         value.close()
         raise TypeError(
             "transact's function returned a coroutine, which would never run in the transaction:"
             " await it, or with journal.sync pass a plain function"
         )
     return value
+
+
+async def _is_final(transaction: Transaction, error: BaseException, is_last: bool) -> bool:
+    """Return whether the exception that ended a run goes to the caller. Otherwise the run is repeated."""
+    failures = transaction._read_failures
+    if not is_last and any(isinstance(failure, RevisionCompacted) for failure in failures):
+        return False
+    if isinstance(error, Unavailable | LeaseLost) and error in failures:  # a confirmation would fail too
+        return True
+    return await transaction._confirm()
 
 
 async def _commit(
@@ -195,19 +208,19 @@ def _committed(transaction: Transaction, value: object, revision: int) -> object
     return value
 
 
-async def resolve(unknown: OfferUnknown, outcome: Callable[..., Awaitable[Verdict | None]]) -> Any:
-    """Return what the call that raised ``unknown`` would have returned; see ``Journal.resolve``."""
+async def resolve(
+    unknown: OfferUnknown, client: bytes, outcome: Callable[..., Awaitable[Verdict | None]]
+) -> Any:
+    """Like ``Journal.resolve``, given a client's id and its ``outcome``."""
     if not isinstance(unknown, OfferUnknown) or unknown._settlement is None:
         raise InvalidRequest("unknown", "must be an OfferUnknown that a call of this process has raised")
     try:
         verdict = await outcome(unknown.id)
     except JournalError as error:  # it would be taken for "not committed"
         raise unknown from error
-    if isinstance(verdict, Expired):
-        raise unknown
-    if verdict is None or (
-        unknown._result_at and isinstance(verdict, Rejected) and verdict.reason in RETRIED
-    ):
+    if isinstance(verdict, Expired) or (verdict is None and unknown.id.client != client):
+        raise unknown  # only its own client can ensure that an offer never commits
+    if verdict is None or (unknown._result_at and isinstance(verdict, Rejected)):
         raise Unavailable(f"offer {unknown.id} was not committed, and never will be")
     if isinstance(verdict, Rejected):
         raise OfferRejected(verdict)

@@ -18,7 +18,7 @@ from journal.client.get_batching import CALL_KEYS_MAX
 from journal.client.reads import AT_LEADER, PAGE_KEYS_MAX, check_key, check_limit
 from journal.commits import list_of_bytes
 from journal.connection import LINEARIZABLE, Consistency
-from journal.errors import InvalidRequest, JournalError, RevisionCompacted
+from journal.errors import InvalidRequest, JournalError
 from journal.offers import (
     Adjust,
     Delete,
@@ -93,7 +93,8 @@ class Transaction:
         self._likely_keys = likely_keys
         self._lock = threading.Lock()
         self._has_ended = False
-        self._compacted: RevisionCompacted | None = None
+        self._read_failures: list[JournalError] = []
+        self._is_shared = False  # by calls of a consumer's function, which must see each other's writes
         self._fetched: dict[bytes, Record | None] = {}
         self._keys: dict[bytes, Record | None] = {}  # those of ``_fetched`` that the function has read
         self._ranges: dict[Range, Range] = {}  # the part that was scanned -> the range that was asked for
@@ -118,6 +119,7 @@ class Transaction:
         """Return the record of ``key`` as it was before this transaction, with its revisions."""
         self._check_open()
         check_key(key)
+        self._check_unshared(key)
         await self._read([key])
         self._check_open()
         return self._keys[key]
@@ -134,8 +136,9 @@ class Transaction:
         check_limit(limit)
         if limit == 0:
             return []
-        own = {key: value for key, value in self._written.items() if _is_within(key, start, end)}
-        deleted = list(self._deleted_ranges)
+        with self._lock:
+            own = {key: value for key, value in self._written.items() if _is_within(key, start, end)}
+            deleted = list(self._deleted_ranges)
         values: dict[bytes, bytes | _Computed | None] = {}
         low, high, extra = start, end, sum(value is None for value in own.values())
         while True:
@@ -168,7 +171,7 @@ class Transaction:
             check_key(key)
             if key in self._written:
                 values[key] = _known(key, self._written[key])
-            elif self._deleted_ranges and any(_is_within(key, *part) for part in self._deleted_ranges):
+            elif self._deleted_ranges and self._is_in_deleted_range(key):
                 values[key] = None
             else:
                 stored.append(key)
@@ -196,8 +199,8 @@ class Transaction:
     async def _fetch(self, keys: Sequence[bytes]) -> None:
         try:
             reply = await self._caller.get(keys, self.revision, self._consistency, self._timeout_s)
-        except RevisionCompacted as compacted:
-            self._compacted = compacted
+        except JournalError as failure:
+            self._read_failures.append(failure)
             raise
         self._keep(keys, reply.records, reply.revision)
 
@@ -227,8 +230,8 @@ class Transaction:
             at, consistency = self.revision, self._consistency
             try:
                 reply = await self._caller.scan(start, end, at, consistency, limit, self._timeout_s, reverse)
-            except RevisionCompacted as compacted:
-                self._compacted = compacted
+            except JournalError as failure:
+                self._read_failures.append(failure)
                 raise
             if self._fix_revision(reply.revision) == reply.revision:
                 return reply.items.pairs(), reply.next_key
@@ -244,6 +247,14 @@ class Transaction:
     @property
     def _consistency(self) -> Consistency:
         return LINEARIZABLE if self._is_current and self.revision is None else AT_LEADER
+
+    def _is_in_deleted_range(self, key: bytes) -> bool:
+        return any(_is_within(key, *part) for part in self._deleted_ranges)
+
+    def _check_unshared(self, key: bytes) -> None:
+        """Refuse to use a key as it was before the transaction, if that could hide another call's write."""
+        if self._is_shared and (key in self._written or self._is_in_deleted_range(key)):
+            raise InvalidRequest("transaction", f"{key!r} was written for an earlier commit of this batch")
 
     def _check_open(self) -> None:
         if self._has_ended:
@@ -301,6 +312,7 @@ class Transaction:
         """Succeed only if ``key`` still has this modification revision (0: absent), as for a lock's
         ``held.fence``. Otherwise ``OfferRejected`` is raised, also if the function writes nothing."""
         check_key(key)
+        self._check_unshared(key)
         with self._lock:
             self._check_open()
             self._expected[key, revision] = None

@@ -95,6 +95,15 @@ class Turns:
                         _wake(following)
                         break
 
+    def dissolve(self, turn: Turn) -> None:
+        """Remove and wake all turns in the lines of ``turn``."""
+        with self._lock:
+            lines = [self._lines[claim] for claim in turn.claims] if turn in self._turns else []
+            others = [other for line in lines for other in (*reversed(line.waiting), line.holder) if other]
+            for other in others:
+                self.leave(other)
+                _wake(other)
+
     async def wait(self, turn: Turn, signal: Callable[[float], Signal], stall_s: float) -> None:
         """Wait until ``turn`` holds its claims. If its lines do not move for ``stall_s``, dissolve them."""
         progress = None
@@ -104,7 +113,7 @@ class Turns:
                     return
                 before, progress = progress, self._progress(turn)
                 if progress == before:
-                    self._dissolve(turn)
+                    self.dissolve(turn)
                     return
                 turn.wake, woken = signal(stall_s)
             await woken()
@@ -130,12 +139,6 @@ class Turns:
         a turn that waits elsewhere, so the client's oldest counts too; a stuck holder soon becomes that."""
         ahead = next(iter(self._turns)), *(self._lines[claim].holder for claim in turn.claims)
         return [(other, other.runs) for other in ahead if other is not None]
-
-    def _dissolve(self, turn: Turn) -> None:
-        lines = [self._lines[claim] for claim in turn.claims]
-        for other in [other for line in lines for other in (*reversed(line.waiting), line.holder) if other]:
-            self.leave(other)
-            _wake(other)
 
 
 def _take(turn: Turn, lines: list[_Line]) -> bool:

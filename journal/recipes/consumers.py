@@ -231,7 +231,8 @@ class _Consumer:
         await self._apply([], self._position)
 
     async def _apply_in_batches(self, commits: list[Commit], last: int) -> None:
-        """Apply all commits up to revision ``last``. A batch that fails may be too large, and is halved."""
+        """Apply all commits up to revision ``last``. A batch that fails may be too large, or need the
+        records of its own writes, and is halved."""
         while commits and not self._is_stopped():
             batch, rest = commits[: self._batch_commits], commits[self._batch_commits :]
             try:
@@ -253,11 +254,12 @@ class _Consumer:
                 raise _CursorMovedBack
             if saved >= last:
                 return saved
+            inner = transaction_of(transaction)
+            assert inner is not None
             for commit in commits:
                 if commit.revision > saved:
                     await self._run_function(transaction, commit)
-            inner = transaction_of(transaction)
-            assert inner is not None
+                    inner._is_shared = True
             await inner._run_deferred()
             offer = inner.offer()
             is_quiet = offer is None or not cursors.may_change(offer.mutations, self._followed)

@@ -52,7 +52,8 @@ async def lock(
     The block's writes through this client are *fenced*: once the lock is lost or released, the journal
     rejects them, and they raise ``LeaseLost``. So are those of the tasks that it starts, even later, unless
     they are ``unfenced``. A thread is fenced only if it inherits the context, as with ``asyncio.to_thread``.
-    In other threads and through other clients, write with ``held.fenced(...)``.
+    In other threads and through other clients, write with ``held.fenced(...)``. A write that the loss
+    interrupts also raises ``LeaseLost``, and may have been committed while the lock was still held.
 
     Other clients can read ``value``. ``timeout_s`` limits the wait (0: do not wait); raises ``NotInTime``.
     """

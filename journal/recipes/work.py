@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, overload
 import msgpack
 import trio
 
-from journal.client import Journal, OfferRejected, Transaction
+from journal.client import Journal, OfferRejected, OfferUnknown, Transaction
 from journal.client.fences import unfenced
 from journal.client.journal import CLOSE_TIMEOUT_S
 from journal.errors import InvalidRequest, JournalError, RevisionCompacted
@@ -295,7 +295,7 @@ async def count(journal: Journal, key: bytes, by: int = 1) -> int:
         except OfferRejected as rejected:
             if rejected.receipt.reason is not Reason.ABSENT:
                 raise
-            with suppress(OfferRejected):  # another client has created it
+            with suppress(OfferRejected, OfferUnknown):  # another client has created it, or this one may have
                 await journal.offer(Offer((Put(key, EMPTY),), expect=((key, 0),)))
         else:
             return int(fields(await journal.get(key, at=revision, timeout_s=None))["count"])

@@ -1,6 +1,6 @@
 """Staging of one offer's mutations, which are then committed atomically or discarded. PURE.
 
-``fold`` creates an ``Attempt`` for every offer that misses the fast path (one put without a lease).
+``fold`` creates an ``Attempt`` for every offer that misses the fast path (a few puts without a lease).
 If any mutation fails, the offer has no effect. Each mutation sees the effects of the earlier ones.
 """
 

@@ -48,7 +48,7 @@ class Job:
 
 @dataclass(slots=True)
 class Tally:
-    """What a program was told."""
+    """The results of a program's transfers."""
 
     latencies_ms: list[float] = field(default_factory=list)
     """Of the transfers that were acknowledged within the measured time."""

@@ -33,7 +33,7 @@ ETCD_CLIENTS = ("grpc.aio", "grpcio")
 
 
 class Load(NamedTuple):
-    """So many programs, with so many tasks or threads each, on so many accounts; by each of ``clients``."""
+    """The numbers of programs, of tasks or threads in each, and of accounts. Each of ``clients`` runs it."""
 
     processes: int
     tasks: int

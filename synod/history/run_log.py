@@ -85,7 +85,9 @@ def _error_fields(error: BaseException, *, is_the_functions: bool) -> Fields:
     kind = type(error).__name__
     if is_the_functions:
         # After these, the client cannot ask whether the run's reads were current.
-        is_cut_short = isinstance(error, Unavailable | LeaseLost) or not isinstance(error, Exception)
+        is_cut_short = isinstance(error, Unavailable | LeaseLost) or not isinstance(
+            error, Exception | SystemExit
+        )
         return {"refused" if is_cut_short else "raised": kind}
     if isinstance(error, OfferRejected):
         return verdict_json(error.receipt)

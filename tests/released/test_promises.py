@@ -47,6 +47,7 @@ def test_everything_that_programs_import_is_called_as_it_was(release: Released) 
         for door, names in release.promises["doors"].items()
         for name, was in names.items()
         for why in _broken(was, _found(door, name))
+        if not (name == "Transaction" and why.startswith("()"))  # only ``transact`` could make one
     ]
     assert not broken, "\n".join(broken)
 
@@ -74,8 +75,6 @@ def _broken(was: Any, now: Any) -> Iterator[str]:
         yield "is gone"
     elif isinstance(was, dict):
         for member, called in was.items():
-            if member == "()" and called and called[0][0].startswith("_"):
-                continue  # a constructor with private parameters is not for programs
             for why in _broken(called, now.get(member, "gone") if isinstance(now, dict) else "gone"):
                 yield f"{member} {why}"
     elif was is not None and now is None:

@@ -24,6 +24,7 @@ from journal.offers import Put
 # ("notified", transfer)         written when the transfer's notification leaves the outbox
 KEYS = TupleKeys(b"example/ledger/")
 OUTBOX, RANKING = b"example/ledger/outbox", b"example/ledger/ranking"
+RETRY_S = 0.1
 
 
 class Overdrawn(Exception):
@@ -78,6 +79,7 @@ class Ledger:
                 await recipes.caught_up(self.journal, RANKING)
                 reply = await self.journal.scan(*KEYS.range(("rank",)), reverse=True)
                 return [KEYS.unpack(key)[1:] for key, _record in reply.items]
+            await asyncio.sleep(RETRY_S)
 
     async def maintain_ranking(self) -> None:
         """Keep the view up to date, until cancelled. Any number of processes may do this."""
@@ -97,10 +99,12 @@ class Ledger:
     async def send_notifications(self, send: Callable[[UUID], Awaitable[None]]) -> None:
         """Empty the outbox, until cancelled. After a failure, ``send`` may get a transfer again."""
         while True:
-            with suppress(OSError, Unavailable, OfferUnknown, recipes.LeaseLost):
+            try:
                 async with recipes.take(self.journal, OUTBOX, ttl_s=2) as taken:
                     await send(transfer := UUID(bytes=taken.value))
                     taken.results.append(Put(KEYS.pack(("notified", transfer)), b"%d" % taken.attempts))
+            except OSError, Unavailable, OfferUnknown, recipes.LeaseLost:
+                await asyncio.sleep(RETRY_S)
 
     async def _transact[T](self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Commit a transaction exactly once, however long the journal is unavailable."""
@@ -111,6 +115,7 @@ class Ledger:
                 except OfferUnknown as unknown:  # a blind retry could commit it twice
                     result: T = await self.journal.resolve(unknown)
                     return result
+            await asyncio.sleep(RETRY_S)
 
 
 async def main(endpoints: str) -> None:

@@ -297,3 +297,16 @@ async def test_closing_the_client_ends_its_consumer(way):
         await write(journal, b"a")
         with pytest.raises(Unavailable, match="closed"):
             await done(consume(journal, lambda *_: journal.close()))
+
+
+async def test_record_shows_what_the_function_wrote_for_earlier_commits(autojump_clock):
+    async def count(transaction, _commit):
+        record = await transaction.record(b"total")
+        transaction.put(b"total", b"%d" % (int(record.value) + 1 if record else 1))
+
+    async with client(FakeCluster()) as journal, trio.open_nursery() as nursery:
+        await journal.offer_many([Offer((Put(b"in/%d" % number, b""),)) for number in range(10)])
+        nursery.start_soon(partial(recipes.consume, journal, b"counter", count, prefixes=[b"in/"]))
+        await recipes.caught_up(journal, b"counter")
+        assert (await journal.get(b"total")).value == b"10"
+        nursery.cancel_scope.cancel()

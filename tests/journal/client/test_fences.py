@@ -13,7 +13,7 @@ import trio
 from journal import aio, recipes, sync
 from journal.client import LeaseLost, OfferRejected
 from journal.client.fences import unfenced
-from journal.offers import Offer, Put, Reason
+from journal.offers import Offer, Put
 
 from .fake import FakeCluster, client
 from .ways import done, entered, every_way
@@ -37,6 +37,7 @@ WRITES = {
     "put with a TTL": lambda way, journal: journal.put(b"late", b"", ttl_s=60),
     "delete": lambda way, journal: journal.delete(b"kept"),
     "offer": lambda way, journal: journal.offer(Offer((Put(b"late", b""),), expect=((b"late", 0),))),
+    "offer_many": lambda way, journal: journal.offer_many([Offer((Put(b"late", b""),))]),
     "transact": lambda way, journal: journal.transact(way.function(put_in_transaction)),
     "count": lambda way, journal: recipes.count(journal, b"late"),
     "enqueue": lambda way, journal: recipes.enqueue(journal, b"late", b""),
@@ -64,8 +65,6 @@ async def test_every_kind_of_write_is_rejected_once_the_lock_is_lost_unnoticed(w
                 for write in WRITES.values():
                     with pytest.raises(LeaseLost, match="b'job' is no longer held"):
                         await done(write(way, journal))
-                [verdict] = await done(journal.offer_many([Offer((Put(b"late", b""),))]))
-                assert (verdict.reason, verdict.key) == (Reason.EXPECT, held.key)
                 with pytest.raises(OfferRejected):
                     await done(journal.offer(held.fenced(Put(b"late", b""))))
                 with unfenced():
@@ -98,6 +97,7 @@ async def test_holder_may_change_the_value_of_its_own_key(way, cluster):
     ):
         for value in (b"1", b"2"):
             await done(journal.put(held.key, value, lease=held.lease.id))
+        assert await done(journal.offer_many([Offer((Put(b"a", b""),))] * 2)) == [5, 6]
         assert (await done(recipes.leader(journal, b"job"))).value == b"2"
 
 

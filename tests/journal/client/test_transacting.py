@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from journal import aio, sync
-from journal.client import ClientConfig, OfferRejected, OfferUnknown, Unavailable
+from journal.client import ClientConfig, OfferRejected, OfferUnknown, Unavailable, connect
 from journal.client.submitter import OUTCOMES_KEPT_MAX
 from journal.client.transacting import STALL_S
 from journal.client.turns import OVERTAKES_MAX, Turn, Turns
@@ -77,7 +77,7 @@ async def test_only_a_function_that_wrote_last_time_reads_without_a_barrier(auto
 
 
 @pytest.mark.parametrize("read", ["get", "scan"])
-@pytest.mark.parametrize("refusal", ["returns", "raises", "is invalid"])
+@pytest.mark.parametrize("refusal", ["returns", LookupError, SystemExit, Unavailable, "is invalid"])
 async def test_stale_run_without_a_commit_is_repeated(autojump_clock, read, refusal):
     cluster, seen = FakeCluster(), []
 
@@ -87,8 +87,8 @@ async def test_stale_run_without_a_commit_is_repeated(autojump_clock, read, refu
         if money == b"1":
             transaction.put(b"a", b"0")
             return "paid"
-        if refusal == "raises":
-            raise LookupError
+        if isinstance(refusal, type):
+            raise refusal
         if refusal == "is invalid":
             transaction.put(b"a", bytes(2**21))
         return "no money"
@@ -287,16 +287,17 @@ async def test_transaction_that_waits_for_one_behind_it_does_not_deadlock(autoju
     assert runs == [1, 11, 12]
 
 
-async def test_waiting_transactions_fail_together_in_an_outage(autojump_clock):
+@pytest.mark.parametrize("timeout_s", [STALL_S / 2, 5])
+async def test_waiting_transactions_fail_together_in_an_outage(autojump_clock, timeout_s):
     cluster = FakeCluster()
     cluster.nodes["n1:1"].stalls = True
 
     async def attempt():
         with pytest.raises((OfferUnknown, Unavailable)):
-            await journal.transact(increment, timeout_s=5)
+            await journal.transact(increment, timeout_s=timeout_s)
 
     async with client(cluster) as journal:
-        with trio.fail_after(5 + 3 * STALL_S):
+        with trio.fail_after(timeout_s + 3 * STALL_S):
             await together(100, attempt)
 
 
@@ -396,7 +397,7 @@ async def test_resolve_raises_the_same_error_while_the_outcome_is_unknown(autoju
         assert await journal.resolve(unknown) == 2
 
 
-async def test_resolve_reports_a_rejection_as_the_call_would_have(autojump_clock):
+async def test_resolve_says_that_a_rejected_transaction_may_be_repeated(autojump_clock):
     async def conflicting(transaction):
         await increment(transaction)
         await journal.put(b"count", b"7")
@@ -409,9 +410,26 @@ async def test_resolve_reports_a_rejection_as_the_call_would_have(autojump_clock
 
     cluster = FakeCluster()
     async with client(cluster) as journal:
-        for function, error in ((conflicting, Unavailable), (fenced, OfferRejected)):
-            with pytest.raises(error):
+        for function in (conflicting, fenced):
+            with pytest.raises(Unavailable):
                 await journal.resolve(await unknown_of(partial(journal.transact, function, timeout_s=1)))
+        cluster.faults.script = [Fault.SILENT_REPLY]
+        offer = Offer((Put(b"a", b""),), expect=((b"count", 0),))
+        with pytest.raises(OfferRejected):
+            await journal.resolve(await unknown_of(partial(journal.offer, offer, timeout_s=1)))
+
+
+async def test_another_client_cannot_say_that_an_offer_never_commits(autojump_clock):
+    cluster = FakeCluster()
+    async with client(cluster, seed=2) as other:
+        async with connect(cluster.endpoints, connector=cluster) as journal:
+            await journal.put(b"a", b"")
+            cluster.faults.script = [Fault.LATE, *[Fault.SILENT_REQUEST] * 9]
+            unknown = await unknown_of(partial(journal.transact, increment, timeout_s=0.05))
+        with pytest.raises(OfferUnknown):
+            await other.resolve(unknown)
+        await trio.sleep(5)
+        assert await other.resolve(unknown) == 1
 
 
 async def test_outcomes_are_kept_for_as_long_as_their_errors(autojump_clock):
