@@ -95,7 +95,8 @@ class ProtocolViolation(JournalError):
 
 
 class Unavailable(JournalError):
-    """The request cannot be served now; the message says whether it may have taken effect."""
+    """The request cannot be served now. From a client's write, it means that nothing was committed; from
+    other calls, the message says whether they may have taken effect."""
 
 
 class ChangeRefused(Unavailable):

@@ -191,6 +191,10 @@ async def _commit(
             if not is_last:
                 return False
             router.counters.conflicts += 1
+            rejected.add_note(
+                f"transact gave up after conflict_attempts_max={router.config.conflict_attempts_max} runs."
+                " A function also conflicts with the writes that it makes outside its transaction."
+            )
             raise
         # Before the leader rejects an offer for another reason, it checks its keys, but maybe not its ranges.
         if not offer.ranges or await transaction._confirm():

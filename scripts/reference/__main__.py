@@ -33,7 +33,8 @@ SHOWN_BY_DEFAULT = r": (?:bool(?= = (?:True|False))|int(?= = \d)|float(?= = \d+\
 INTRODUCTION = f"""# Python client
 
 `make reference` writes this page from the docstrings of `journal.client`, `journal.aio`, `journal.sync` and
-`journal.recipes`. Start with [Write a client](../tutorials/write-a-client.md).
+`journal.recipes`. Start with [Write a client](../tutorials/write-a-client.md). Import the errors from
+`journal.errors`, except `Offer…` and `LeaseLost` (`journal.client`) and `NotInTime` (`journal.recipes`).
 
 Signatures leave out these types: {", ".join(f"`{parameter}`" for parameter in USUAL)}.
 They also leave out a type that the default shows, and `bytes` for {", ".join(f"`{name}`" for name in BYTES)}.

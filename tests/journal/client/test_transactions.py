@@ -250,7 +250,7 @@ async def test_conflict_retries_are_bounded(autojump_clock: object) -> None:
             await other.put(b"a", b"")
             transaction.put(b"b", b"")
 
-        with pytest.raises(OfferRejected):
+        with pytest.raises(OfferRejected, match="gave up after conflict_attempts_max=5 runs"):
             await journal.transact(unlucky)
         assert journal.counters.conflicts == 5
 
