@@ -121,7 +121,7 @@ class AsyncJournal(Facade, Awaiting):
 
         If the loss of a lease would cancel the block under trio, the block's task is cancelled as with
         ``asyncio.timeout``, and the block raises ``LeaseLost``. Until it exits, that task's calls to this
-        client raise ``LeaseLost``; wrap cleanup calls in ``asyncio.shield``.
+        client raise ``LeaseLost``; wrap cleanup calls in ``asyncio.shield``, and a lock's in ``unfenced``.
         """
         block = Block(self._portal, lambda journal: manager(journal, *args, **kwargs))
         interruption = _Interruption()

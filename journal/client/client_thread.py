@@ -127,7 +127,9 @@ def at_end_of_round(wake: Callable[..., object], *arguments: object) -> None:
 class ClientThread:
     """The thread that runs one trio client in one process, until ``stop``."""
 
-    def __init__(self, endpoints: Sequence[str] | str, settings: Settings, seen: int = 0) -> None:
+    def __init__(
+        self, endpoints: Sequence[str] | str, settings: Settings, parent: Journal | None = None
+    ) -> None:
         """Start the thread and open the client. Raises the same errors as ``connect``."""
         if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_anything_patched():
             raise RuntimeError(
@@ -153,7 +155,10 @@ class ClientThread:
         self._stop = trio.Event()
         self._started = threading.Event()
         self._thread = threading.Thread(
-            target=self._run, args=(connect(endpoints, **settings), seen), name="journal-client", daemon=True
+            target=self._run,
+            args=(connect(endpoints, **settings), parent),
+            name="journal-client",
+            daemon=True,
         )
         self._thread.start()
         self._started.wait()
@@ -190,10 +195,10 @@ class ClientThread:
             if self._error is not None:
                 raise self._error
 
-    def _run(self, opening: connect, seen: int) -> None:
+    def _run(self, opening: connect, parent: Journal | None) -> None:
         before_wait = _client_thread.before_wait = _BeforeWait()
         try:
-            trio.run(self._main, opening, seen, instruments=[before_wait])
+            trio.run(self._main, opening, parent, instruments=[before_wait])
         except BaseException as error:
             self._error = error
         finally:
@@ -202,9 +207,11 @@ class ClientThread:
             self._started.set()
             before_wait.before_io_wait(0)
 
-    async def _main(self, opening: connect, seen: int) -> None:
+    async def _main(self, opening: connect, parent: Journal | None) -> None:
         async with opening as self.journal, trio.open_nursery() as self.nursery:
-            self.journal._router.saw(seen)
+            if parent is not None:  # the client that this one replaces, after a fork
+                self.journal._router.saw(parent.seen)
+                self.journal._submitter.lineage = parent._submitter.lineage
             token = trio.lowlevel.current_trio_token()
             self._inbox = Inbox(token.run_sync_soon, after=self.journal._submitter.flush)
             _running[self] = None

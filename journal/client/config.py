@@ -37,7 +37,7 @@ class ClientConfig:
     overload_delay_max_s: float = 2.0
     """Maximum backoff after ``Overloaded``; the minimum is the delay that the node requests."""
 
-    conflict_attempts_max: int = 32
+    conflict_attempts_max: int = 64
     """Maximum number of times that ``transact`` runs its function when it meets conflicts."""
 
     members_interval_s: float = 10.0

@@ -15,7 +15,7 @@ from journal.client.errors import OfferRejected, OfferUnknown
 from journal.client.fences import unfenced
 from journal.client.leases import checked_ttl_ms
 from journal.errors import InvalidRequest, Unavailable
-from journal.limits import FOLD_LEASE_KEYS_MAX, LEASE_TTL_MS_MAX
+from journal.limits import LEASE_TTL_MS_MAX
 from journal.offers import LeaseGrant, Offer, Put, Reason
 from journal.types import Revision
 
@@ -23,8 +23,8 @@ Submit = Callable[..., Awaitable[Revision]]
 """``Journal.offer``."""
 
 STEPS_PER_TTL = 64
-LEASE_KEYS_MAX = FOLD_LEASE_KEYS_MAX // 10
-"""Puts that share a lease. Its keys are deleted in one commit, which should stay small."""
+LEASE_KEYS_MAX = 100
+"""Keys that share a lease. They are deleted in one commit, whose effects a consumer must fit in one offer."""
 ATTEMPTS_MAX = 3
 
 
@@ -42,10 +42,9 @@ def rounded_deadline(now: float, ttl_s: float) -> float:
 
 
 class _SharedLease:
-    def __init__(self, lease: int, open_until: float) -> None:
+    def __init__(self, lease: int) -> None:
         self.id = lease
-        self.open_until = open_until
-        self.keys = 0
+        self.keys: set[bytes] = set()
         self.is_granted = False
         self.grant_ended = trio.Event()
 
@@ -66,7 +65,7 @@ class Expiry:
             for index, ttl_s in ttls.items():
                 put = mutations[index]
                 assert isinstance(put, Put)
-                leases.add(lease := await self._lease(submit, now, ttl_s, timeout_s))
+                leases.add(lease := await self._lease(submit, put.key, now, ttl_s, timeout_s))
                 mutations[index] = put._replace(lease=lease)
             try:
                 return await submit(offer._replace(mutations=tuple(mutations)), timeout_s=timeout_s)
@@ -77,21 +76,23 @@ class Expiry:
                 self._leases = {when: shared for when, shared in self._leases.items() if shared.id != gone}
         raise Unavailable("the offer was not committed: its TTL passed before it reached the journal")
 
-    async def _lease(self, submit: Submit, now: float, ttl_s: float, timeout_s: float | None) -> int:
-        """Return a lease for one more key, which ends no sooner than ``ttl_s`` after ``now``."""
+    async def _lease(
+        self, submit: Submit, key: bytes, now: float, ttl_s: float, timeout_s: float | None
+    ) -> int:
+        """Return a lease for ``key``, which ends no sooner than ``ttl_s`` after ``now``."""
         deadline = rounded_deadline(now, ttl_s)
         with trio.move_on_after(math.inf if timeout_s is None else timeout_s) as waiting:
-            while (shared := self._leases.get(deadline)) is not None and shared.keys < LEASE_KEYS_MAX:
+            while (shared := self._leases.get(deadline)) is not None and len(shared.keys) < LEASE_KEYS_MAX:
                 if shared.is_granted:
-                    shared.keys += 1
+                    shared.keys.add(key)
                     return shared.id
                 await shared.grant_ended.wait()
             waiting.deadline = math.inf
-            self._leases = {when: shared for when, shared in self._leases.items() if shared.open_until >= now}
-            shared = self._leases[deadline] = _SharedLease(self._new_lease(), deadline - ttl_s)
+            self._leases = {when: shared for when, shared in self._leases.items() if when > now}
+            shared = self._leases[deadline] = _SharedLease(self._new_lease())
             try:
                 await _grant(submit, shared.id, deadline - now, timeout_s)
-                shared.is_granted, shared.keys = True, 1
+                shared.is_granted, shared.keys = True, {key}
                 return shared.id
             finally:
                 shared.grant_ended.set()

@@ -86,7 +86,7 @@ def unfenced() -> Iterator[None]:
 
 
 def fences_of(client: bytes) -> list[Fence]:
-    """Return the fences on the current task's writes through the client with this id."""
+    """Return the fences on the current task's writes through the client of this ``lineage``."""
     lifted = LIFTED.get()
     return [fence for fence in FENCES.get() if fence.client == client and fence not in lifted]
 
@@ -111,7 +111,7 @@ async def offer_fenced(
     submitter: Submitter, reads: Reads, offer: Offer, timeout_s: float | None
 ) -> Verdict | JournalError:
     """Submit ``offer`` under the current task's fences. Raises ``LeaseLost`` if one of them fails."""
-    fences = fences_of(submitter.client)
+    fences = fences_of(submitter.lineage)
     while True:
         result = await submitter.offer(with_fences(offer, fences), timeout_s)
         if (fence := failed_fence(offer, fences, result)) is None:
@@ -123,7 +123,7 @@ async def offer_many_fenced(
     submitter: Submitter, reads: Reads, offers: Sequence[Offer], timeout_s: float | None
 ) -> list[Verdict]:
     """Like ``offer_fenced``, for independent offers. Raises ``OffersUnresolved``, too."""
-    fences, offers = fences_of(submitter.client), list(offers)
+    fences, offers = fences_of(submitter.lineage), list(offers)
     results: dict[int, Verdict | JournalError] = {}
     indexes: Sequence[int] = range(len(offers))
     while indexes:

@@ -33,7 +33,7 @@ from journal.client.leader import call_leader
 from journal.client.leases import CANCELLING_LEASES, Lease, grant
 from journal.client.leases import GRANT_ATTEMPTS_MAX as GRANT_ATTEMPTS_MAX
 from journal.client.members import change_members, follow_members, leader_status
-from journal.client.reads import PAGE_KEYS_MAX, Pages, Reads
+from journal.client.reads import PAGE_KEYS_MAX, Pages, Reads, check_key
 from journal.client.router import Counters, Router
 from journal.client.submitter import Submitter
 from journal.client.tails import SnapshotPage, Tail
@@ -167,6 +167,7 @@ class Journal:
         offer = Offer((Put(key, value, lease),), label=label)
         if ttl_s is None:
             return await self.offer(offer, timeout_s=timeout_s)
+        check_key(key)
         check_ttl(ttl_s, lease)
         return await self._offer_expiring(offer, {0: ttl_s}, timeout_s)
 

@@ -65,7 +65,7 @@ class Portal(ABC):
             raise InvalidRequest("connector", "cannot be used after a fork: connect again in this process")
         # Do not reuse the parent's random generator: it would produce the same ids.
         settings: Settings = {**self._settings, "rng": None, "cluster": parent.history or parent.cluster}
-        return ClientThread(self._endpoints, settings, parent.seen)
+        return ClientThread(self._endpoints, settings, parent)
 
     def stop(self) -> ClientThread:
         """Start closing the client; return the thread to ``join``."""

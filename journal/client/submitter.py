@@ -118,6 +118,8 @@ class Submitter:
         self._config = config
         self._counters = router.counters
         self.client = router.new_client()
+        self.lineage = self.client
+        """The id that fences know this client by. A forked child's new client takes over its parent's."""
 
         self._next = 1
         self._queue: deque[Pending] = deque()

@@ -10,7 +10,7 @@ This runs in the application's task or thread, and waits only through its ``Call
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable, Set
 from functools import partial
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
@@ -21,7 +21,7 @@ from journal.client.errors import LeaseLost, OfferRejected, OfferUnknown
 from journal.client.transactions import RETRIED, Transaction
 from journal.client.turns import Turn
 from journal.errors import InvalidRequest, JournalError, OfferInvalid, RevisionCompacted, Unavailable
-from journal.offers import Expired, Offer, Rejected, Verdict
+from journal.offers import Expired, Offer, Reason, Rejected, Verdict
 from journal.types import Revision
 
 if TYPE_CHECKING:
@@ -62,9 +62,9 @@ class Transactor:
             raise InvalidRequest("replica", "must be one that this client has opened")
         code, attempts_max = _code_of(original), self._router.config.conflict_attempts_max
         may_be_stale = replica is not None or code in self._writers
-        turns, turn = caller.turns, None
+        contender = _Contender(caller, self._router)
         likely_keys: list[bytes] = []
-        attempt = rejections = 0
+        attempt = 0
         try:
             while True:
                 attempt += 1
@@ -77,10 +77,9 @@ class Transactor:
                     replica=None if is_last else replica,
                     likely_keys=likely_keys,
                 )
-                began, offer = self._now(), None
+                began = self._now()
                 try:
                     value = await _run(function, transaction)
-                    stall_s = STALL_S + 2 * (self._now() - began)
                     if (offer := transaction.offer()) is None and transaction._expected:
                         await transaction._check_expected()
                 except (Exception, SystemExit) as error:
@@ -89,36 +88,25 @@ class Transactor:
                         raise
                     may_be_stale = False
                 else:
-                    may_be_stale = offer is not None
+                    may_be_stale, run_s = offer is not None, self._now() - began
                     self._note_run(code, has_written=may_be_stale)
                     if offer is None:
                         if await transaction._confirm():
                             return value
                     else:
-                        claims, is_first = transaction._claims().keys(), True
-                        if claims and (turn is None or claims.isdisjoint(turn.claims)):
-                            if turn is not None:
-                                turns.leave(turn)
-                            is_first = turns.join(turn := Turn(claims))
-                        if is_first or is_last:
-                            if await _commit(caller, transaction, offer, value, self._router, is_last):
+                        if contender.claim(transaction) or is_last:
+                            receipt = await _commit(caller, transaction, offer, value, self._router, is_last)
+                            if receipt is None:
                                 return value
-                            rejections += 1
-                            await self._back_off(caller, rejections)
+                            await contender.lose(transaction, receipt)
+                        await contender.await_turn(run_s)
                 self._router.counters.conflicts += 1
-                if turn is not None and offer is not None:
-                    turn.runs += 1
-                    if turn not in turns:
-                        turns.join(turn)
-                    await turns.wait(turn, caller.signal, stall_s)
                 replica, likely_keys = None, [*transaction._keys]
         except Unavailable, OfferUnknown:  # those behind it would fail too, but one after another
-            if turn is not None:
-                turns.dissolve(turn)
+            contender.dissolve_lines()
             raise
         finally:
-            if turn is not None:
-                turns.leave(turn)
+            contender.leave()
 
     def _note_run(self, code: object, *, has_written: bool) -> None:
         if not has_written:
@@ -128,13 +116,60 @@ class Transactor:
                 self._writers.clear()
             self._writers.add(code)
 
-    async def _back_off(self, caller: Caller, rejections: int) -> None:
-        """Sleep for a random time, to separate the transactions of different clients. The first rejection
-        needs no sleep: it arrives just after the winner's commit, which is the best time to try again."""
-        if rejections > 1:
-            limit_s = min(self._router.config.backoff_max_s, 0.001 * 2.0 ** min(rejections, 32))
-            _wake, wait = caller.signal(self._router.rng.uniform(0, limit_s))
+
+class _Contender:
+    """One call of ``transact`` among its rivals: it takes turns with those of its own client, and backs off
+    from the others."""
+
+    __slots__ = ("_caller", "_rejections", "_router", "_turn")
+
+    def __init__(self, caller: Caller, router: Router) -> None:
+        self._caller = caller
+        self._router = router
+        self._turn: Turn | None = None
+        self._rejections = 0
+
+    def claim(self, transaction: Transaction) -> bool:
+        """Return whether a run may submit its offer. A turn is kept if it covers any of the run's claims."""
+        claims = transaction._claims().keys()
+        if not claims or (self._turn is not None and not claims.isdisjoint(self._turn.claims)):
+            return True
+        return self._join(claims)
+
+    async def lose(self, transaction: Transaction, receipt: Rejected) -> None:
+        """Handle a conflict. Its key may be one that this client keeps busy, so claim that too, and from the
+        second conflict on all keys that were read."""
+        self._rejections += 1
+        held = self._turn.claims if self._turn is not None else frozenset()
+        if receipt.key and receipt.key not in held:
+            read = transaction._keys if self._rejections > 1 else ()
+            self._join(dict.fromkeys([*held, receipt.key, *read]).keys())
+        # A rejection arrives just after the winner's commit, which is the best time to try again. So only
+        # every second one is followed by the sleep that thins out the rivals.
+        if self._rejections % 2 == 0:
+            limit_s = min(self._router.config.backoff_max_s, 0.001 * 2.0 ** min(self._rejections, 32))
+            _wake, wait = self._caller.signal(self._router.rng.uniform(0, limit_s))
             await wait()
+
+    async def await_turn(self, run_s: float) -> None:
+        if (turn := self._turn) is not None:
+            turn.runs += 1
+            if turn not in self._caller.turns:
+                self._caller.turns.join(turn)
+            await self._caller.turns.wait(turn, self._caller.signal, STALL_S + 2 * run_s)
+
+    def dissolve_lines(self) -> None:
+        if self._turn is not None:
+            self._caller.turns.dissolve(self._turn)
+
+    def leave(self) -> None:
+        if self._turn is not None:
+            self._caller.turns.leave(self._turn)
+
+    def _join(self, claims: Set[Hashable]) -> bool:
+        self.leave()
+        self._turn = Turn(claims)
+        return self._caller.turns.join(self._turn)
 
 
 def _code_of(function: object) -> object:
@@ -175,8 +210,8 @@ async def _is_final(transaction: Transaction, error: BaseException, is_last: boo
 
 async def _commit(
     caller: Caller, transaction: Transaction, offer: Offer, value: object, router: Router, is_last: bool
-) -> bool:
-    """Submit a run's offer; return whether it was committed. False means that the run must be repeated."""
+) -> Rejected | None:
+    """Submit a run's offer. Return None if it was committed, or the reason to repeat the run."""
     timeout_s = transaction._timeout_s
     try:
         if transaction._ttls:
@@ -189,7 +224,7 @@ async def _commit(
     except OfferRejected as rejected:
         if rejected.receipt.reason in RETRIED:
             if not is_last:
-                return False
+                return rejected.receipt
             router.counters.conflicts += 1
             rejected.add_note(
                 f"transact gave up after conflict_attempts_max={router.config.conflict_attempts_max} runs."
@@ -199,12 +234,12 @@ async def _commit(
         # Before the leader rejects an offer for another reason, it checks its keys, but maybe not its ranges.
         if not offer.ranges or await transaction._confirm():
             raise
-        return False
+        return rejected.receipt
     except OfferInvalid:
         if await transaction._confirm():
             raise
-        return False
-    return True
+        return Rejected(Reason.READ, "reads")
+    return None
 
 
 def _committed(transaction: Transaction, value: object, revision: int) -> object:

@@ -1,8 +1,8 @@
 """Lets one client's contending transactions take turns, instead of racing each other and sleeping.
 
-A transaction *claims* what it both read and wrote: a key, or a scanned range. Of those with a claim in
-common, only the holder of the turn submits its offer. The others would be rejected, so each waits for its own
-turn and then runs again.
+A transaction *claims* what it both read and wrote: a key, or a scanned range. After a conflict it also claims
+the key that caused it. Of those with a claim in common, only the holder of the turn submits its offer. The
+others would be rejected, so each waits for its own turn and then runs again.
 
 Turns only save work. The journal still validates every offer, so a line that has stopped moving is dissolved:
 its holder may be waiting for an unreachable journal, or for one of the transactions behind it.

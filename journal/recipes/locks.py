@@ -51,10 +51,11 @@ async def lock(
     ``held.lease.sure``.
 
     The block's writes through this client are *fenced*: once the lock is lost or released, the journal
-    rejects them, and they raise ``LeaseLost``. So are those of the tasks that it starts, even later, unless
-    they are ``unfenced``. A thread is fenced only if it inherits the context, as with ``asyncio.to_thread``.
-    In other threads and through other clients, write with ``held.fenced(...)``. A write that the loss
-    interrupts also raises ``LeaseLost``, and may have been committed while the lock was still held.
+    rejects them, and they raise ``LeaseLost``. So are those of the tasks that it starts and the processes
+    that it forks, even later, unless they are ``unfenced``. A thread is fenced only if it inherits the
+    context, as with ``asyncio.to_thread``. In other threads and through other clients, write with
+    ``held.fenced(...)``. A fence counts as one of an offer's operations. A write that the loss interrupts
+    also raises ``LeaseLost``, and may have been committed while the lock was still held.
 
     Other clients can read ``value``. ``timeout_s`` limits the wait (0: do not wait); raises ``NotInTime``.
     """

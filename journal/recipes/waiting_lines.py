@@ -196,7 +196,7 @@ async def holding(journal: Journal, held: Held, *, confirm: bool = True) -> Asyn
 
 def fenced_by(journal: Journal, name: bytes, held: Held) -> AbstractContextManager[None]:
     """Fence a block's writes through ``journal`` with ``held``, a claim on ``name``."""
-    return fencing(Fence(journal._submitter.client, name, held.key, held.revision, held.lease.id))
+    return fencing(Fence(journal._submitter.lineage, name, held.key, held.revision, held.lease.id))
 
 
 def _is_held(held: Held, record: Record | None) -> bool:

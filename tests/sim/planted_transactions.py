@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from journal.client import OfferUnknown, Transaction, transacting
-from journal.offers import DeleteRange
+from journal.offers import DeleteRange, Reason, Rejected
 from synod.history import Rule
 from tests.sim.hunt import Plant, mutant, only
 
@@ -65,7 +65,7 @@ def a_transaction_runs_again_after_an_unknown_outcome(patch: pytest.MonkeyPatch)
         try:
             return await original(*arguments)
         except OfferUnknown:
-            return False
+            return Rejected(Reason.READ, "reads")
 
     original = transacting._commit
     patch.setattr(transacting, "_commit", commit)

@@ -1,6 +1,7 @@
 """A program that forks in every state of its clients: ``forking.py ENDPOINTS PREFIX``. It prints "ok"."""
 
 import asyncio
+import contextvars
 import gc
 import multiprocessing
 import os
@@ -107,6 +108,19 @@ with recipes.lock(journal, PREFIX + b"lock", ttl_s=200) as held, journal.tail(ke
     assert len({commit.client for commit in commits}) == 4
     journal.offer(held.fenced(Put(PREFIX + b"fenced", b"")))
     assert journal.counters.tail_resumptions == 0, "the parent's connections are unharmed"
+
+    after_release = contextvars.copy_context()
+
+
+def write_late():
+    try:
+        after_release.run(journal.put, PREFIX + b"late", b"")
+    except recipes.LeaseLost:
+        return
+    raise AssertionError("a child of the lock's block has written without the lock")
+
+
+in_child(write_late)
 
 recipes.enqueue(journal, PREFIX + b"queue", b"item")
 with recipes.take(journal, PREFIX + b"queue", ttl_s=200) as job:

@@ -51,8 +51,7 @@ async def test_keys_expire_after_their_ttl_unless_they_are_put_again_and_outlive
         assert await keys_at(9.5) == {b"longer", b"for good", b"kept"}
 
 
-async def test_puts_share_leases_up_to_a_limit_of_keys(autojump_clock, monkeypatch):
-    monkeypatch.setattr(expiry, "LEASE_KEYS_MAX", 100)
+async def test_puts_share_leases_up_to_a_limit_of_keys(autojump_clock):
     cluster = FakeCluster()
     async with client_of_fake(cluster) as journal:
         await trio.sleep(1)
@@ -60,9 +59,19 @@ async def test_puts_share_leases_up_to_a_limit_of_keys(autojump_clock, monkeypat
             for number in range(250):
                 nursery.start_soon(lambda key: journal.put(key, b"", ttl_s=3600), b"%d" % number)
         assert len(cluster.journal.leases) == 3
-        await trio.sleep(3600)
+        await trio.sleep(3700)
         await journal.put(b"a", b"", ttl_s=3600)
         assert len(journal._expiry._leases) == 1
+
+
+async def test_puts_with_different_ttls_share_the_lease_of_their_deadline(autojump_clock):
+    cluster = FakeCluster()
+    async with client_of_fake(cluster) as journal:
+        for second in range(1, 60):
+            await trio.sleep_until(second * 10)
+            await journal.put(b"a", b"", ttl_s=2_000 - second * 10 - 8)
+            await journal.put(b"b", b"", ttl_s=1)
+    assert sum(ttl_ms > 2_000 for ttl_ms in cluster.journal.leases.values()) == 1
 
 
 async def test_put_gets_another_lease_if_the_shared_one_has_ended(autojump_clock):

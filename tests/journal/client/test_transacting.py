@@ -263,6 +263,24 @@ def test_asyncio_transactions_that_start_together_make_one_read_and_one_offer_me
     assert [len(batch.offers) for batch in cluster.journal.submissions] == [1, 50]
 
 
+@pytest.mark.parametrize("keys", [1, 20])
+async def test_slow_transaction_that_only_reads_its_clients_busy_keys_gets_a_turn(autojump_clock, keys):
+    async def keep_busy(key):
+        while True:
+            await journal.transact(partial(increment, key=key))
+
+    async def report(transaction):
+        values = await transaction.get_many([b"%d" % number for number in range(keys)])
+        await trio.sleep(0.1)
+        transaction.put(b"report", repr(values).encode())
+
+    async with client(FakeCluster(), conflict_attempts_max=4) as journal, trio.open_nursery() as nursery:
+        for number in range(keys):
+            nursery.start_soon(keep_busy, b"%d" % number)
+        await journal.transact(report)
+        nursery.cancel_scope.cancel()
+
+
 async def test_line_that_moves_slowly_is_kept(autojump_clock):
     cluster = FakeCluster()
     cluster.nodes["n1:1"].answers_after_s = STALL_S / 2
