@@ -319,7 +319,7 @@ class Play:
             keys: list[bytes] = []
             if space.may_propose(raw, {}, keys):
                 assert not batch_verdicts, "the fast path passed an offer that has an early verdict"
-                assert keys == [offer[6][0][1] for offer in raw.offers if offer[6][0][0] == PUT]
+                assert [(PUT, key) for key in keys] == [put[:2] for offer in raw.offers for put in offer[6]]
         return verdicts
 
     def compare_states(self) -> None:
