@@ -53,6 +53,7 @@ LOADS = (
     Load(1, 200, 1, 2),
     Load(16, 1, 1_000, None),
     Load(16, 1, 4, None),
+    Load(16, 1, 1, None),
 )
 
 
