@@ -11,7 +11,7 @@ import trio
 
 from journal import sync
 from journal.client import LOCAL, ClientConfig, OfferRejected, OfferUnknown, Unavailable
-from journal.errors import JournalError
+from journal.errors import InvalidRequest, JournalError
 from journal.offers import Delete, LeaseGrant, LeaseRevoke, Offer, Put
 from journal.recipes import lock
 from synod.chaos.schedule import UNPRIVILEGED, unprivileged_rounds
@@ -93,7 +93,7 @@ def test_every_kind_of_call_is_recorded_and_keeps_its_meaning(synod_cluster):
         journal.scan(b"a", b"", limit=1)
         with journal.lease(5) as lease:
             journal.keep_alive(lease.id)
-        with pytest.raises(TypeError, match="expected bytes"):  # the client's own error
+        with pytest.raises(InvalidRequest, match="key: must be bytes"):  # the client's own error
             journal.get("text")
         synod_cluster.pause(1)
         with pytest.raises(OfferUnknown) as unknown:
