@@ -22,6 +22,11 @@ if TYPE_CHECKING:
     from journal.versions import Record
 
 
+def is_held(record: Record | None, lease: int, token: int) -> bool:
+    """Return whether a claim's current record still stands for the holder with this lease and token."""
+    return record is not None and record.lease == lease and record.create <= token
+
+
 class Fence:
     """The condition that the key of a held lock is unchanged."""
 
@@ -34,10 +39,6 @@ class Fence:
         self.revision = token
         """The key's last known modification revision: a holder may change its value."""
         self.has_ended = False
-
-    def is_held(self, record: Record | None) -> bool:
-        """Return whether ``record``, the current one of ``key``, still stands for this holder."""
-        return record is not None and record.lease == self.lease and record.create <= self.token
 
     def loss(self) -> LeaseLost:
         why = f"the write was rejected, because {self.name!r} is no longer held"
@@ -156,6 +157,6 @@ async def _refresh(fence: Fence, rejected: object, reads: Reads, timeout_s: floa
     """Update a fence that failed only because its key has a new value. Otherwise raise ``LeaseLost``."""
     assert isinstance(rejected, Rejected)
     record = await reads.get(fence.key, None, LINEARIZABLE, timeout_s) if rejected.revision else None
-    if record is None or not fence.is_held(record):
+    if record is None or not is_held(record, fence.lease, fence.token):
         raise fence.loss()
     fence.revision = record.mod

@@ -16,5 +16,5 @@ def check_positive(where: str, value: object) -> None:
 
 
 def check_timeout(timeout_s: float | None) -> None:
-    if timeout_s is not None and not timeout_s >= 0:
+    if timeout_s is not None and not (isinstance(timeout_s, int | float) and timeout_s >= 0):
         raise InvalidRequest("timeout_s", f"expected None, or 0 or more, got {timeout_s!r}")

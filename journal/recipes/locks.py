@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
 from journal.client import Journal, Lease, OfferRejected
-from journal.client.reads import check_key
 from journal.client.transactions import RETRIED
 from journal.errors import InvalidRequest
 from journal.offers import Offer, Put, prefix_range
+from journal.recipes.arguments import check_bytes, check_timeout
 from journal.recipes.decorators import block, call
 from journal.recipes.waiting_lines import (
     Held,
@@ -59,7 +59,8 @@ async def lock(
 
     Other clients can read ``value``. ``timeout_s`` limits the wait (0: do not wait); raises ``NotInTime``.
     """
-    check_key(name, "name")
+    check_bytes("name", name)
+    check_timeout(timeout_s)
     async with journal.lease(ttl_s) as lease:
         with wait_limit(timeout_s, f"{name!r} was not free"):
             held = await join_line(journal, name, Line.LOCK, lease, value)
@@ -80,7 +81,8 @@ async def leader(journal: Journal, name: bytes, *, after: int = 0, timeout_s: fl
 
     Waits until there is one. With a token as ``after``, waits for a later holder. Raises ``NotInTime``.
     """
-    check_key(name, "name")
+    check_bytes("name", name)
+    check_timeout(timeout_s)
     with wait_limit(timeout_s, f"nobody else held {name!r}"):
         while True:
             revision, places = await line(journal, name)
@@ -105,7 +107,8 @@ async def semaphore(
     Only the first waiter watches the permits, so a release wakes one waiter. Raises ``InvalidRequest`` if
     another client holds or awaits the semaphore with a different number of ``permits``.
     """
-    check_key(name, "name")
+    check_bytes("name", name)
+    check_timeout(timeout_s)
     if not 1 <= permits <= PERMITS_MAX:
         raise InvalidRequest("permits", f"{permits} is not within 1 to PERMITS_MAX={PERMITS_MAX}")
     keys = [b"%s/permit/%d" % (name, number) for number in range(permits)]

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from journal.client import Journal, Lease, LeaseLost, OfferRejected
-from journal.client.fences import Fence, fencing, unfenced
+from journal.client.fences import Fence, fencing, is_held, unfenced
 from journal.client.journal import CLOSE_TIMEOUT_S
 from journal.errors import JournalError, RevisionCompacted
 from journal.offers import Delete, Mutation, Offer, Put, Reason, prefix_range
@@ -188,7 +188,7 @@ async def holding(journal: Journal, held: Held, *, confirm: bool = True) -> Asyn
     if confirm:
         # The block finished while the lease was sure, so an unavailable journal does not count as a loss.
         with trio.CancelScope(shield=True), suppress(JournalError):
-            if not _is_held(held, await journal.get(held.key, timeout_s=CLOSE_TIMEOUT_S)):
+            if not is_held(await journal.get(held.key, timeout_s=CLOSE_TIMEOUT_S), lease.id, held.revision):
                 lease.forfeit(_why_lost(held))
         if lease.is_lost:
             raise lease.loss()
@@ -197,10 +197,6 @@ async def holding(journal: Journal, held: Held, *, confirm: bool = True) -> Asyn
 def fenced_by(journal: Journal, name: bytes, held: Held) -> AbstractContextManager[None]:
     """Fence a block's writes through ``journal`` with ``held``, a claim on ``name``."""
     return fencing(Fence(journal._submitter.lineage, name, held.key, held.revision, held.lease.id))
-
-
-def _is_held(held: Held, record: Record | None) -> bool:
-    return record is not None and record.lease == held.lease.id and record.create <= held.revision
 
 
 async def _until_gone(journal: Journal, held: Held) -> str:
@@ -212,7 +208,7 @@ async def _until_gone(journal: Journal, held: Held) -> str:
         except JournalError:  # the lease's keep-alive task gets the same error, and handles it
             await trio.sleep(WATCH_AGAIN_S)
             continue
-        if not _is_held(held, reply.records[0]):
+        if not is_held(reply.records[0], held.lease.id, held.revision):
             return _why_lost(held)
         revision = reply.revision
 

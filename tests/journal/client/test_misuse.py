@@ -101,13 +101,18 @@ async def test_every_method_and_recipe_of_a_closed_client_raises(way):
 
 
 @every_way
-async def test_every_method_refuses_a_timeout_that_is_not_a_number(way):
+async def test_every_method_and_recipe_refuses_a_timeout_that_is_not_a_number(way):
     cluster = FakeCluster()
     async with way.connect(cluster.endpoints, connector=cluster) as journal:
         for name, given in arguments(way).items():
             for timeout_s in ("1", float("nan")):
                 with pytest.raises(InvalidRequest, match="timeout_s"):
                     await use(getattr(journal, name)(*given, timeout_s=timeout_s))
+        for recipe in RECIPES.keys() - {recipes.enqueue, recipes.count}:  # those take no timeout
+            for timeout_s in ("1", float("nan"), -1):
+                with pytest.raises(InvalidRequest, match="timeout_s"):
+                    await use(recipe(journal, *RECIPES[recipe], timeout_s=timeout_s))
+    assert cluster.journal.revision == 0
 
 
 @every_way
@@ -161,7 +166,7 @@ async def test_keys_given_as_one_string_or_as_text_are_refused(way):
             lambda: recipes.semaphore(journal, "a", 1),
             lambda: recipes.leader(journal, "a"),
         ):
-            with pytest.raises(InvalidRequest, match="bytes, not"):
+            with pytest.raises(InvalidRequest, match=r"bytes, (not|got)"):
                 await use(call())
     assert cluster.journal.revision == 0
 
