@@ -14,7 +14,7 @@ from journal.types import NodeId, Revision, Slot
 from journal.util.lazy import dataclass
 
 if TYPE_CHECKING:
-    from journal.model.heartbeats import Heartbeat
+    from journal.model.heartbeats import Heartbeat, UnsafeSetting
     from journal.offers import Verdict
 
 LATENCY_BOUNDS_S = (
@@ -279,6 +279,8 @@ class NodeStatus:
     """The number of ``tails`` that belong to clients in low-traffic mode, such as agents."""
     transport: str = ""
     """The server of its main port: grpcio or builtin. Empty from a node of an earlier release."""
+    unsafe: tuple[UnsafeSetting, ...] = ()
+    """The unsafe settings of this node, and of the processes that send it heartbeats."""
 
 
 def alarms_of(

@@ -1,4 +1,4 @@
-"""Warnings about processes that journal nodes see as missing, failing, or having clock skew. PURE.
+"""Warnings about processes that journal nodes see as missing, failing, unsafe, or having clock skew. PURE.
 
 ``synod status`` and the console both show these warnings. A process counts as missing only if every node
 that could know of it was asked, so a rolling upgrade or a restarted node causes no false alarm.
@@ -6,6 +6,7 @@ that could know of it was asked, so a rolling upgrade or a restarted node causes
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator
 
 from journal.model.clocks import agree, majority_time, skew_text
@@ -16,6 +17,7 @@ NO_SCHEDULER = "No scheduler is running"
 NO_JOB_SCHEDULER = "No scheduler of this version is running, and earlier ones do not start jobs: upgrade them"
 SCHEDULERS_TAIL, APIS_TAIL = b"cluster/", b"sqs/queue/"
 """What these processes followed in releases without heartbeats, by which the nodes know them."""
+NAMES_SHOWN = 3
 
 
 def _is_missing(statuses: Collection[NodeStatus], program: str, followed: bytes | None) -> bool:
@@ -64,6 +66,20 @@ def warnings(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:
     for (program, name), errors in sorted(failing.items()):
         yield from (Alarm("controller", f"{program} {name}: {error}") for error in errors)
     yield from _node_clocks(statuses, now)
+
+
+def unsafe_settings(statuses: Collection[NodeStatus]) -> Iterator[Alarm]:
+    """Yield one warning for each unsafe setting, with the processes that have it.
+
+    These are not among ``warnings``, which stop pings: an operator may keep such a setting for good.
+    """
+    names_by_setting = defaultdict[tuple[str, str], set[str]](set)
+    for status in statuses:
+        for setting in status.unsafe:
+            names_by_setting[setting.program, setting.text].add(setting.name)
+    for (program, text), names in sorted(names_by_setting.items()):
+        shown = ", ".join(sorted(names)[:NAMES_SHOWN]) + (" and more" if len(names) > NAMES_SHOWN else "")
+        yield Alarm("unsafe", f"unsafe setting of {program} {shown}: {text}")
 
 
 def _node_clocks(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:

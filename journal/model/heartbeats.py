@@ -14,6 +14,8 @@ from journal.util.text import printable
 
 TTL_S = 10.0
 """The time for which a node lists a process after its last heartbeat."""
+UNSAFE_TTL_S = 180.0
+"""The time for which a node keeps the unsafe settings of an unlisted process, which reports less often."""
 API_PROGRAMS = ("api", "blox", "mesos", "marathon")
 """Programs whose identity has the role ``api``."""
 PROGRAMS = ("scheduler", "controller", *API_PROGRAMS, "agent", "balancer")
@@ -44,6 +46,16 @@ class Heartbeat(NamedTuple):
     """The items that the process's control loops fail to reconcile, each with its error."""
     level: int = 0
     """The process's feature level: which record types it understands. 0 if the node is too old to keep it."""
+    unsafe: tuple[str, ...] = ()
+    """The process's unsafe settings, each with its remedy."""
+
+
+class UnsafeSetting(NamedTuple):
+    """A setting with which a process gives up a safe default."""
+
+    program: str
+    name: str
+    text: str
 
 
 class Heartbeats:
@@ -51,6 +63,8 @@ class Heartbeats:
 
     def __init__(self) -> None:
         self._latest: dict[str, dict[str, tuple[Heartbeat, float]]] = {program: {} for program in PROGRAMS}
+        self._unsafe: dict[str, dict[str, tuple[list[str], float]]] = {program: {} for program in PROGRAMS}
+        """For each program and name: the unsafe settings, and when to forget them."""
         self._older_tails: Counter[bytes] = Counter()
 
     def receive(self, heartbeat: Heartbeat, now: float) -> None:
@@ -65,6 +79,26 @@ class Heartbeats:
             latest[name] = Heartbeat(heartbeat.program, name, problem, True, errors, level), now
         if len(latest) > PROCESSES_MAX:
             del latest[next(iter(latest))]  # the one with the oldest heartbeat
+        self._keep_unsafe(heartbeat, name, now)
+
+    def _keep_unsafe(self, heartbeat: Heartbeat, name: str, now: float) -> None:
+        unsafe = self._unsafe[heartbeat.program]
+        unsafe.pop(name, None)
+        if heartbeat.unsafe:
+            texts = [_shortened(text) for text in heartbeat.unsafe[:ERRORS_MAX]]
+            unsafe[name] = texts, now + (TTL_S if heartbeat.is_listed else UNSAFE_TTL_S)
+        if len(unsafe) > PROCESSES_MAX:
+            del unsafe[next(iter(unsafe))]
+
+    def unsafe(self, now: float) -> list[UnsafeSetting]:
+        """Return the unsafe settings that live processes have reported."""
+        return [
+            UnsafeSetting(program, name, text)
+            for program, of_program in self._unsafe.items()
+            for name, (texts, kept_until) in of_program.items()
+            if now <= kept_until
+            for text in texts
+        ]
 
     def alive(self, now: float) -> list[Heartbeat]:
         latest = (entry for of_program in self._latest.values() for entry in of_program.values())

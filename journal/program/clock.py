@@ -17,7 +17,7 @@ from structlog.typing import FilteringBoundLogger
 
 from journal.errors import JournalError
 from journal.model.clocks import agree, choose, majority_time, skew_text
-from journal.model.heartbeats import TTL_S, Heartbeat
+from journal.model.heartbeats import TTL_S, UNSAFE_TTL_S, Heartbeat
 
 if TYPE_CHECKING:
     from journal.client import Journal
@@ -100,24 +100,28 @@ class Clock:
         await run(*arguments)
 
     async def run(
-        self, journal: Journal, heartbeat: Heartbeat, errors: Callable[[], tuple[str, ...]] = tuple
+        self,
+        journal: Journal,
+        heartbeat: Heartbeat,
+        errors: Callable[[], tuple[str, ...]] = tuple,
+        unsafe: Callable[[], tuple[str, ...]] = tuple,
     ) -> None:
-        """Compare the clocks and send heartbeats until cancelled. ``errors``: for ``Heartbeat.errors``."""
+        """Compare the clocks and send heartbeats until cancelled. ``errors``, ``unsafe``: their fields."""
         while True:
-            problem, failing = self.problem(), errors()
+            problem, failing, settings = self.problem(), errors(), unsafe()
             is_listed = heartbeat.is_listed or bool(problem or failing)
             await self._compare(
-                journal, heartbeat._replace(problem=problem, is_listed=is_listed, errors=failing)
+                journal,
+                heartbeat._replace(problem=problem, is_listed=is_listed, errors=failing, unsafe=settings),
             )
             self._log_change()
-            due = trio.current_time() + (
-                INTERVAL_S if heartbeat.is_listed else unlisted_interval_s(journal, is_listed)
-            )
+            interval_s = INTERVAL_S if heartbeat.is_listed else unlisted_interval_s(journal, is_listed)
+            due = trio.current_time() + (min(interval_s, UNSAFE_TTL_S / 2) if settings else interval_s)
             while True:  # nothing signals a jump of the clock
                 await trio.sleep(TICK_S)
                 if trio.current_time() >= due or not self.compared.is_set() or self.problem() != problem:
                     break
-                if not is_listed and errors():
+                if (not is_listed and errors()) or unsafe() != settings:
                     break
 
     async def _compare(self, journal: Journal, heartbeat: Heartbeat) -> None:

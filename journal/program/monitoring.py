@@ -59,6 +59,8 @@ class Monitoring:
         """Readiness checks. Each returns why the process is not ready, or an empty string."""
         self.errors: Callable[[], Sequence[str]] = tuple
         """Returns the items that the process's control loops fail to reconcile, for ``synod status``."""
+        self.unsafe: list[str] = []
+        """The process's unsafe settings, each with its remedy, for ``synod status``."""
         self.replica: Callable[[], int] = lambda: 0
         """Returns the revision up to which the process knows the journal."""
         self.credentials: Credentials | None = None
@@ -77,7 +79,13 @@ class Monitoring:
         own = self.credentials = journal.credentials
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.reach.run, journal)
-            nursery.start_soon(self.clock.run, journal, self._heartbeat, lambda: abridged(self.errors()))
+            nursery.start_soon(
+                self.clock.run,
+                journal,
+                self._heartbeat,
+                lambda: abridged(self.errors()),
+                lambda: tuple(self.unsafe),
+            )
             nursery.start_soon(free_cycles)
             if own is not None:
                 from journal.client.cert_renewal import CertificateRenewer  # slow to import

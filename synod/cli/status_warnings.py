@@ -1,4 +1,4 @@
-"""The warnings of ``synod status``: missing processes and agents, wrong clocks, and exposed keys."""
+"""The warnings of ``synod status``: missing processes and agents, wrong clocks, and unsafe settings."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from cluster.status.processes import warnings
+from cluster.status.processes import unsafe_settings, warnings
 from journal.errors import JournalError
 from journal.model.retention import SET_COMMAND
 from journal.once import statuses
@@ -35,7 +35,8 @@ def process_warnings(known: Sequence[NodeStatus], timeout_s: float, access: Acce
     unasked = running - {status.node for status in known}
     endpoints = {member.endpoint for status in known for member in status.members if member.node in unasked}
     answers = statuses(sorted(endpoints), known[0].cluster, timeout_s, access) if endpoints else {}
-    return list(warnings([*known, *(each for each in answers.values() if not isinstance(each, str))], now))
+    reported = [*known, *(each for each in answers.values() if not isinstance(each, str))]
+    return [*warnings(reported, now), *unsafe_settings(reported)]
 
 
 def agent_warnings(views: Sequence[NodeView], timeout_s: float, access: Access | None) -> list[Alarm]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from journal.model.heartbeats import Heartbeat
+from journal.model.heartbeats import Heartbeat, UnsafeSetting
 from journal.model.retention import Retention
 from journal.rpc.pb import journal_pb2 as pb
 from journal.status import NodeMember, NodeStatus, PeerStatus
@@ -53,6 +53,7 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         restored_from=reply.restored_from,
         history=reply.history,
         transport=reply.transport,
+        unsafe=tuple(UnsafeSetting(each.program, each.name, each.text) for each in reply.unsafe),
     )
 
 

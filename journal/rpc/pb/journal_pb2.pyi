@@ -637,23 +637,35 @@ class StatusRequest(_message.Message):
     def __init__(self, heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("program", "name", "problem", "is_listed", "errors", "level")
+    __slots__ = ("program", "name", "problem", "is_listed", "errors", "level", "unsafe")
     PROGRAM_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     IS_LISTED_FIELD_NUMBER: _ClassVar[int]
     ERRORS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    UNSAFE_FIELD_NUMBER: _ClassVar[int]
     program: str
     name: str
     problem: str
     is_listed: bool
     errors: _containers.RepeatedScalarFieldContainer[str]
     level: int
-    def __init__(self, program: _Optional[str] = ..., name: _Optional[str] = ..., problem: _Optional[str] = ..., is_listed: _Optional[bool] = ..., errors: _Optional[_Iterable[str]] = ..., level: _Optional[int] = ...) -> None: ...
+    unsafe: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, program: _Optional[str] = ..., name: _Optional[str] = ..., problem: _Optional[str] = ..., is_listed: _Optional[bool] = ..., errors: _Optional[_Iterable[str]] = ..., level: _Optional[int] = ..., unsafe: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class UnsafeSetting(_message.Message):
+    __slots__ = ("program", "name", "text")
+    PROGRAM_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    program: str
+    name: str
+    text: str
+    def __init__(self, program: _Optional[str] = ..., name: _Optional[str] = ..., text: _Optional[str] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ("node", "cluster", "endpoint", "role", "leader", "leader_endpoint", "ballot", "revision", "applied", "chosen", "lag", "chain", "compacted", "disk_bytes", "offers_inflight", "tails", "leases", "uptime_s", "members", "health", "pid", "peers", "disk_free_bytes", "direct_port", "history", "http_port", "identity_ends_s", "tls", "plain_callers", "retention", "history_bytes", "time_ms", "processes", "followed_by_older_clients", "restored_from", "quiet_tails", "transport")
+    __slots__ = ("node", "cluster", "endpoint", "role", "leader", "leader_endpoint", "ballot", "revision", "applied", "chosen", "lag", "chain", "compacted", "disk_bytes", "offers_inflight", "tails", "leases", "uptime_s", "members", "health", "pid", "peers", "disk_free_bytes", "direct_port", "history", "http_port", "identity_ends_s", "tls", "plain_callers", "retention", "history_bytes", "time_ms", "processes", "followed_by_older_clients", "restored_from", "quiet_tails", "transport", "unsafe")
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     ENDPOINT_FIELD_NUMBER: _ClassVar[int]
@@ -691,6 +703,7 @@ class NodeStatus(_message.Message):
     RESTORED_FROM_FIELD_NUMBER: _ClassVar[int]
     QUIET_TAILS_FIELD_NUMBER: _ClassVar[int]
     TRANSPORT_FIELD_NUMBER: _ClassVar[int]
+    UNSAFE_FIELD_NUMBER: _ClassVar[int]
     node: int
     cluster: str
     endpoint: str
@@ -728,7 +741,8 @@ class NodeStatus(_message.Message):
     restored_from: str
     quiet_tails: int
     transport: str
-    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[str] = ..., endpoint: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_endpoint: _Optional[str] = ..., ballot: _Optional[str] = ..., revision: _Optional[int] = ..., applied: _Optional[int] = ..., chosen: _Optional[int] = ..., lag: _Optional[int] = ..., chain: _Optional[str] = ..., compacted: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., offers_inflight: _Optional[int] = ..., tails: _Optional[int] = ..., leases: _Optional[int] = ..., uptime_s: _Optional[float] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., health: _Optional[str] = ..., pid: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., disk_free_bytes: _Optional[int] = ..., direct_port: _Optional[int] = ..., history: _Optional[str] = ..., http_port: _Optional[int] = ..., identity_ends_s: _Optional[int] = ..., tls: _Optional[str] = ..., plain_callers: _Optional[int] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., history_bytes: _Optional[int] = ..., time_ms: _Optional[int] = ..., processes: _Optional[_Iterable[_Union[Heartbeat, _Mapping]]] = ..., followed_by_older_clients: _Optional[_Iterable[bytes]] = ..., restored_from: _Optional[str] = ..., quiet_tails: _Optional[int] = ..., transport: _Optional[str] = ...) -> None: ...
+    unsafe: _containers.RepeatedCompositeFieldContainer[UnsafeSetting]
+    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[str] = ..., endpoint: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_endpoint: _Optional[str] = ..., ballot: _Optional[str] = ..., revision: _Optional[int] = ..., applied: _Optional[int] = ..., chosen: _Optional[int] = ..., lag: _Optional[int] = ..., chain: _Optional[str] = ..., compacted: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., offers_inflight: _Optional[int] = ..., tails: _Optional[int] = ..., leases: _Optional[int] = ..., uptime_s: _Optional[float] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., health: _Optional[str] = ..., pid: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., disk_free_bytes: _Optional[int] = ..., direct_port: _Optional[int] = ..., history: _Optional[str] = ..., http_port: _Optional[int] = ..., identity_ends_s: _Optional[int] = ..., tls: _Optional[str] = ..., plain_callers: _Optional[int] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., history_bytes: _Optional[int] = ..., time_ms: _Optional[int] = ..., processes: _Optional[_Iterable[_Union[Heartbeat, _Mapping]]] = ..., followed_by_older_clients: _Optional[_Iterable[bytes]] = ..., restored_from: _Optional[str] = ..., quiet_tails: _Optional[int] = ..., transport: _Optional[str] = ..., unsafe: _Optional[_Iterable[_Union[UnsafeSetting, _Mapping]]] = ...) -> None: ...
 
 class Retention(_message.Message):
     __slots__ = ("hours", "revisions", "disk_percent", "is_chosen")

@@ -107,6 +107,8 @@ class Server:
         self._http1: Http1 | None = None
         self.port = 0
         self.direct_port = 0
+        self.unsafe: list[str] = []
+        """The node's unsafe settings, each with its remedy, for ``synod status``."""
 
     def add_dialect(self, dialect: Dialect) -> Callable[[], Awaitable[None]]:
         """Also serve another API, from ``start`` on. Return the trio task that serves its HTTP/1.1."""
@@ -127,7 +129,7 @@ class Server:
         async def status(request: pb.StatusRequest, caller: Caller) -> pb.NodeStatus:
             reply = await service.status(request, caller)
             reply.tls, reply.plain_callers = self.tls, self.plain_callers
-            exchange(heartbeats, request, caller, reply)
+            exchange(heartbeats, request, caller, reply, self.unsafe)
             reply.restored_from, reply.transport = self._restored_from, self._transport.implementation
             return reply
 
