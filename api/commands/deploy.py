@@ -41,7 +41,7 @@ from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
 from cluster.state import ServiceView
 from cluster.status.lifecycle import progress_of
-from journal.model.heartbeats import LATEST_LEVEL
+from journal.model.heartbeats import LEVEL_OF_1_1
 
 COUNTS = range(COUNT_MAX + 1)
 SECONDS = range(3_601)
@@ -192,7 +192,7 @@ async def edit_service(
                     state, cluster, service, params, command, runs_in, is_stored=not before
                 )
             if borrows_volumes(params):
-                await session.require_new_schedulers(["the command before a release"], LATEST_LEVEL)
+                await session.require_new_schedulers(["the command before a release"], LEVEL_OF_1_1)
             for note in notes_on(state, cluster, service, params):
                 session.note(f"synod: {note}")
             job = await _register(session, params)

@@ -46,7 +46,7 @@ from cluster.records.projects import Project
 from cluster.state import ClusterState, ServiceView
 from cluster.status.health import running_count, service_health
 from cluster.status.processes import may_have_older_scheduler, older_schedulers
-from journal.model.heartbeats import LATEST_LEVEL, LEVEL
+from journal.model.heartbeats import LEVEL, LEVEL_OF_1_1
 from journal.offers import Offer
 from journal.status import NodeStatus
 from schedulers.service.placing import desired_count
@@ -182,7 +182,7 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
                 raise Rejected(why, f"{UNCHANGED} {way_out}")
             plan.notes.append(why)
         if plan.runs_jobs:
-            level = LATEST_LEVEL if plan.lends_volumes else LEVEL
+            level = LEVEL_OF_1_1 if plan.lends_volumes else LEVEL
             await session.require_new_schedulers(["the command before a release"], level)
         if plan.held_for_hosts:
             await _check_held_updates(session, plan, is_rollback=bool(wishes.releases))
@@ -254,7 +254,7 @@ def _refuse_renaming(session: Session, state: ClusterState, cluster: str, spec: 
 async def _check_held_updates(session: Session, plan: Plan, *, is_rollback: bool) -> None:
     """Refuse a label's move if a scheduler would ignore ``Service.outgoing``. A rollback only notes it."""
     statuses = await session.statuses_until("scheduler")
-    if older_schedulers(statuses, LATEST_LEVEL) or may_have_older_scheduler(statuses):
+    if older_schedulers(statuses, LEVEL_OF_1_1) or may_have_older_scheduler(statuses):
         gap = (
             f"{min(plan.held_for_hosts)} is unavailable until its new service is healthy, because a scheduler"
             " of an earlier release updates the old one at once"

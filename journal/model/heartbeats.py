@@ -29,7 +29,9 @@ PREFIXES_MAX = 64
 """Maximum key prefixes that a node reports as tailed by clients that predate heartbeats; shortest first."""
 LEVEL, FIRST_LEVEL = 2, 1
 """Feature levels (which record types a process understands) of release 1.0.0, and of those reporting none."""
-LATEST_LEVEL = 3
+LEVEL_OF_1_1 = 3
+"""The feature level of release 1.1.0."""
+LATEST_LEVEL = 4
 """The feature level of this release. Raise it when adding records that earlier programs would misread."""
 
 
