@@ -139,7 +139,12 @@ async def _run(
             watched.replica = lambda: feed.revision
             app = _bare_app(options, journal, LiveState(journal, feed), access, gate, clock)
             _start(background, app.api, services, feed, watched, access)
-            door = Door(access, gate.is_revoked, allows_plain=options.allow_plaintext)
+            door = Door(
+                access,
+                gate.is_revoked,
+                allows_plain=options.allow_plaintext,
+                serves_strangers=gate.checks_keys,
+            )
             if access and options.allow_plaintext:
                 program.log.warning(
                     "api.plaintext", reason="access keys sent over HTTP can be read in transit"

@@ -59,7 +59,7 @@ class _OwnDoor(Door):
     an idle connection of the executor."""
 
     def __init__(self, is_peer: Callable[[Address, Address], Awaitable[bool]]) -> None:
-        super().__init__()
+        super().__init__(serves_strangers=True)
         self._is_peer = is_peer
 
     async def enter(

@@ -33,7 +33,7 @@ from agent.supervisor import join_network
 from cluster import keys
 from cluster.secrets.task_keys import FROM_IAM, SESSION_S, Session, fetch_token, read_token, role_secret_key
 from journal.errors import JournalError
-from journal.http import HttpServer, Limits, Reply, Request, json_reply, text
+from journal.http import Door, HttpServer, Limits, Reply, Request, json_reply, text
 
 HOST = "127.0.0.1"
 CREDENTIALS_PORT_FILE = "credentials-port.json"
@@ -54,8 +54,13 @@ class TaskCredentials(Feature):
         access = context.access
         relay = self._relay = Relay(context.journal, access.credentials, context.nursery) if access else None
         limits = Limits(connections_max=256, body_bytes_max=REQUEST_BYTES_MAX)
+        door = Door(serves_strangers=True)  # tasks run as any user, and show their tokens
         self._server = HttpServer(
-            self._respond, self._log, limits, uncounted=lambda: relay.inflight.total() if relay else 0
+            self._respond,
+            self._log,
+            limits,
+            door=door,
+            uncounted=lambda: relay.inflight.total() if relay else 0,
         )
         """One for all listeners, so that its limit holds however many tasks there are."""
         self._inside: dict[tuple[str, str], trio.CancelScope] = {}

@@ -14,7 +14,7 @@ from agent.serve.files import PATHS, Files
 from agent.serve.introspection import OFF, serve
 from agent.serve.listener import Route
 from agent.serve.task_metadata import LIMITS, answering
-from journal.http import HttpServer
+from journal.http import Door, HttpServer
 from journal.program.monitoring import version
 
 
@@ -23,7 +23,8 @@ class TaskMetadata(Feature):
         context, names = self.context, self.context.options.names
         if context.metadata_sockets:
             respond = answering(context.agent, names, context.stats, context.registration.attribute(ZONE))
-            await HttpServer(respond, context.log, LIMITS).serve(context.metadata_sockets)
+            door = Door(serves_strangers=True)  # tasks run as any user
+            await HttpServer(respond, context.log, LIMITS, door=door).serve(context.metadata_sockets)
 
 
 class MesosSandboxes(Feature):

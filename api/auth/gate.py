@@ -24,9 +24,10 @@ from api.aws.signature import Signature
 from cluster.secrets.task_keys import RELAYED, read_token
 from journal.client import Journal
 from journal.http import Request
-from journal.http.door import is_loopback
 from journal.security.identity import Role
+from journal.security.owner import why_not_owner
 from journal.security.policy import Caller
+from journal.util.loopback import is_loopback
 
 INVALID = "The security token included in the request is invalid."
 READS = ("Describe", "List", "Get", "Filter", "BatchGet", "Discover", "Test", "Simulate")
@@ -45,7 +46,7 @@ class Auth(StrEnum):
     ALLOW = "allow"
     """Users; and everybody else, as root: while clients are being given their keys."""
     LOCAL = "local"
-    """Users; and everybody else from this machine, as root."""
+    """Users; and this process's own Unix user and root on this machine, as the account's root."""
     REQUIRE = "require"
     """Users alone."""
 
@@ -65,6 +66,7 @@ class Gate:
         if (mode is Auth.OFF) is not (users is None):
             raise ValueError("users must be given unless the mode is off, and only then")
         self._mode = mode
+        self.checks_keys = mode is not Auth.OFF
         self._users = users
         self.teams = users.teams if users else NO_TEAMS
         self.expects_tasks = users.has_had_role if users else trio.Event()
@@ -78,16 +80,18 @@ class Gate:
         """Return who sends a request: by its key, else its certificate or address. Raises ``ApiError``."""
         unsigned = self._without_key(request)
         if unsigned is not None and not self._names_our_key(request):
-            if why := why_foreign(request, is_local=_is_local(request)):
+            if why := why_foreign(request, is_local=is_loopback(request.caller.address)):
                 raise ApiError(errors.DENIED, why, status=403)
             return unsigned
         assert self._users is not None, "else everybody is heard"
         said = signature.read(request)
         if said is None:
-            raise ApiError(errors.UNSIGNED, "Missing Authentication Token", status=403)
+            raise ApiError(
+                errors.UNSIGNED, self._explained("Missing Authentication Token", request), status=403
+            )
         found = await (self._task(said, live) if said.token else self._users.find(said.access_key, live))
         if found is None:
-            raise ApiError(errors.UNKNOWN_KEY, INVALID, status=403)
+            raise ApiError(errors.UNKNOWN_KEY, self._explained(INVALID, request), status=403)
         who, secret = found
         signature.verify(said, request, secret, self._wall())
         self._check_use(said, request, asked)
@@ -104,7 +108,7 @@ class Gate:
         if why := why_foreign(request, is_local=False):
             raise ApiError(errors.DENIED, why, status=403)
         if offered is None:
-            raise ApiError(errors.UNSIGNED, basic.MISSING, status=403)
+            raise ApiError(errors.UNSIGNED, self._explained(basic.MISSING, request), status=403)
         found = await self._users.find(offered.key, live)
         if found is None or not offered.has_secret(found[1]):
             raise ApiError(errors.UNKNOWN_KEY, basic.WRONG, status=403)
@@ -134,8 +138,14 @@ class Gate:
         identity = request.caller.identity
         if identity is not None and identity.role in self._by_role:
             return Principal(identity.short, self._by_role[identity.role])
-        is_here = _is_local(request) and not request.headers.keys() & PROXIED
-        return ROOT if self._mode is Auth.ALLOW or (self._mode is Auth.LOCAL and is_here) else None
+        is_owner = not why_not_owner(request.caller) and not request.headers.keys() & PROXIED
+        return ROOT if self._mode is Auth.ALLOW or (self._mode is Auth.LOCAL and is_owner) else None
+
+    def _explained(self, message: str, request: Request) -> str:
+        """Add to a refusal why a local caller needs a key, if the owner would not."""
+        is_local = self._mode is Auth.LOCAL and is_loopback(request.caller.address)
+        why = why_not_owner(request.caller) if is_local else ""
+        return f"{message} ({why})" if why else message
 
     def _names_our_key(self, request: Request) -> bool:
         signed = credential(request)
@@ -217,10 +227,6 @@ def _for_request(who: Principal, live: Live) -> Principal:
 
 def _is_change(request: Request, operation: Operation | None) -> bool:
     return not (operation.name.startswith(READS) if operation else request.method in ("GET", "HEAD"))
-
-
-def _is_local(request: Request) -> bool:
-    return bool(request.caller.address) and is_loopback(request.caller.address)
 
 
 OPEN = Gate(Auth.OFF, None, Shares(1, 1, 1), lambda: 0.0)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 import ssl
 from collections.abc import Callable
@@ -10,9 +9,11 @@ from collections.abc import Callable
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from journal.http.messages import Request
 from journal.security.access import Access
 from journal.security.alerts import AlertSendingSSLObject
 from journal.security.credentials import Credentials, CredentialsUnusable, caller_of
+from journal.security.owner import PROBES, why_stranger
 from journal.security.policy import Caller
 from journal.util.endpoints import host_of
 
@@ -22,10 +23,12 @@ ALPN = "http/1.1"
 
 
 class Door:
-    """Negotiates TLS or plaintext on an HTTP port, and authenticates callers (``access`` None: open to all).
+    """Negotiates TLS or plaintext on an HTTP port, and authenticates callers (``access`` None: no TLS).
 
     A renewed certificate is used at once. ``is_revoked`` checks a caller's certificate. With
-    ``allows_plain``, plaintext HTTP is served to any address, regardless of ``access``.
+    ``allows_plain``, plaintext HTTP is served to any address, regardless of ``access``. With
+    ``serves_strangers``, other users than the owner (``journal.security.owner``) reach the handler too, which
+    must authenticate them itself.
     """
 
     def __init__(
@@ -34,7 +37,9 @@ class Door:
         is_revoked: Callable[[Caller], bool] = lambda _caller: False,
         *,
         allows_plain: bool = False,
+        serves_strangers: bool = False,
     ) -> None:
+        self._serves_strangers = serves_strangers
         self._allows_plain = allows_plain
         self._access = access
         self._is_revoked = is_revoked
@@ -76,6 +81,12 @@ class Door:
             return ""
         return "This port serves HTTPS only: use an https URL."
 
+    def why_stranger(self, request: Request) -> str:
+        """Return why a request is refused because of the user who sent it, or "" if it may be served."""
+        if self._serves_strangers or request.path in PROBES:
+            return ""
+        return why_stranger(request.caller, self._access)
+
     def _load_context(self) -> ssl.SSLContext:
         context = self._credentials.server_context()
         context.set_alpn_protocols([ALPN])
@@ -92,12 +103,6 @@ class Door:
                 log.error("identity.unusable", reason=str(error), action="keeping the previous one")
             self._last_error = str(error)
         return self._context
-
-
-def is_loopback(address: str) -> bool:
-    """Return whether ``host:port`` is a loopback address."""
-    ip = ipaddress.ip_address(host_of(address))
-    return (getattr(ip, "ipv4_mapped", None) or ip).is_loopback
 
 
 async def _first_byte(connection: trio.socket.SocketType) -> int:

@@ -23,9 +23,11 @@ from structlog.typing import FilteringBoundLogger
 
 from journal.http.door import Door
 from journal.http.messages import Reply, Request, Respond, text
-from journal.security.policy import NOBODY, Caller
+from journal.security.owner import with_user
+from journal.security.policy import Caller
 from journal.util.endpoints import host_port
 from journal.util.lazy import dataclass
+from journal.util.loopback import ip_of
 from journal.util.open_files import ConnectionPool, allowed
 
 RECEIVE_BYTES = 64 * 1024
@@ -126,10 +128,13 @@ class HttpServer:
 
     async def serve(self, sockets: list[trio.SocketListener], stop: trio.Event | None = None) -> None:
         """Serve until cancelled, or until ``stop`` is set; then give requests ``graceful_s`` to finish."""
+        is_loopback = all(ip_of(each.socket.getsockname()[0]).is_loopback for each in sockets)
         async with trio.open_nursery() as connections:
             async with trio.open_nursery() as accepting:
                 listen = partial(trio.serve_listeners, handler_nursery=connections)
-                accepting.start_soon(listen, self._connection, sockets)
+                accepting.start_soon(
+                    listen, partial(self._connection, is_at_loopback_port=is_loopback), sockets
+                )
                 await (trio.Event() if stop is None else stop).wait()
                 accepting.cancel_scope.cancel()
             self._stopping = True
@@ -137,11 +142,12 @@ class HttpServer:
                 connection.wait_scope.cancel()
             connections.cancel_scope.deadline = trio.current_time() + self._limits.graceful_s
 
-    async def _connection(self, stream: trio.SocketStream) -> None:
+    async def _connection(self, stream: trio.SocketStream, *, is_at_loopback_port: bool) -> None:
         if self._stopping:
             await trio.aclose_forcefully(stream)
             return
-        await self._serve(_Connection(stream, self._limits, stream.socket.close), stream)
+        caller = Caller(is_at_loopback_port=is_at_loopback_port)
+        await self._serve(_Connection(stream, self._limits, stream.socket.close, caller), stream)
 
     async def serve_entered(self, stream: trio.abc.Stream, caller: Caller, abort: Callable[[], None]) -> None:
         """Serve a connection that another listener has accepted. ``abort`` closes its socket immediately."""
@@ -217,6 +223,9 @@ class HttpServer:
             status = HTTPStatus.FORBIDDEN if request.caller.is_tls else HTTPStatus.BAD_REQUEST
             await connection.refuse(self._refusal(status, why))
             return False
+        if why := self._door.why_stranger(request):
+            await connection.refuse(self._refusal(HTTPStatus.FORBIDDEN, why))
+            return False
         try:
             reply = await self._respond(request)
         except Exception as error:
@@ -243,7 +252,7 @@ class _BodyBudgetExceeded(Exception):
 
 class _Connection:
     def __init__(
-        self, stream: trio.abc.Stream, limits: Limits, abort: Callable[[], None], caller: Caller = NOBODY
+        self, stream: trio.abc.Stream, limits: Limits, abort: Callable[[], None], caller: Caller
     ) -> None:
         self._stream = stream
         self._abort = abort
@@ -264,7 +273,10 @@ class _Connection:
         """Negotiate TLS or plaintext. Raises ``trio.BrokenResourceError`` on failure or timeout."""
         with self.wait_scope:
             self.wait_scope.deadline = trio.current_time() + self._limits.entry_timeout_s
-            self._stream, self._caller = await door.enter(socket, log)
+            self._stream, caller = await door.enter(socket, log)
+            self._caller = with_user(
+                caller, socket.socket, is_at_loopback_port=self._caller.is_at_loopback_port
+            )
         if self.wait_scope.cancelled_caught:
             raise trio.BrokenResourceError("it was not received in time")
         self.wait_scope = trio.CancelScope()

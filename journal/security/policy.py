@@ -28,6 +28,10 @@ class Caller(NamedTuple):
     is_tls: bool = False
     serial: int = 0
     """The serial number of the caller's certificate."""
+    uid: int | None = None
+    """The user of a caller on loopback that has no identity, if known (``journal.security.owner``)."""
+    is_at_loopback_port: bool = False
+    """True if the port that it called listens only on loopback."""
 
     @property
     def grant(self) -> Grant | None:

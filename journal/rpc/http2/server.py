@@ -19,6 +19,7 @@ from journal.rpc.http2 import frames
 from journal.rpc.http2.end import HEADERS_BYTES_MAX, Http2End
 from journal.rpc.http2.frames import MESSAGE_PREFIX_BYTES, Code, Header, Http2Error
 from journal.security.credentials import caller_of
+from journal.security.owner import with_user
 from journal.security.policy import NOBODY
 
 RECEIVE_WINDOW_BYTES = 16 * 1024 * 1024
@@ -55,10 +56,17 @@ class Connection(Http2End, asyncio.Protocol):
 
     receive_window_bytes = RECEIVE_WINDOW_BYTES
 
-    def __init__(self, acceptor: CallDispatcher[Connection], loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self,
+        acceptor: CallDispatcher[Connection],
+        loop: asyncio.AbstractEventLoop,
+        *,
+        is_at_loopback_port: bool = False,
+    ) -> None:
         super().__init__()
         self._dispatcher = acceptor
         self._loop = loop
+        self._is_at_loopback_port = is_at_loopback_port
         self._transport: asyncio.Transport | None = None
         message_bytes_max = acceptor.request_bytes_max + MESSAGE_PREFIX_BYTES
         self._receive_window = max(message_bytes_max, frames.DEFAULT_WINDOW_BYTES)  # of each stream
@@ -127,7 +135,11 @@ class Connection(Http2End, asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         tls = transport.get_extra_info("ssl_object")
-        self.caller = caller_of(transport.get_extra_info("peername"), tls)
+        caller, socket = (
+            caller_of(transport.get_extra_info("peername"), tls),
+            transport.get_extra_info("socket"),
+        )
+        self.caller = with_user(caller, socket, is_at_loopback_port=self._is_at_loopback_port)
         if self.caller.identity is not None:
             self.trusted_until = ssl.cert_time_to_seconds(tls.getpeercert()["notAfter"])
             self.certificate = ssl.DER_cert_to_PEM_cert(tls.getpeercert(binary_form=True)).encode()
@@ -135,7 +147,7 @@ class Connection(Http2End, asyncio.Protocol):
             self._transport.abort()
             return
         self._transport.set_write_buffer_limits(high=_UNREAD_BYTES)
-        enable_keepalive(self._transport.get_extra_info("socket"))
+        enable_keepalive(socket)
         self._out.append(  # flushed once the client's preface has arrived
             frames.settings(
                 {

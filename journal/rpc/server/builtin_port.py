@@ -8,6 +8,7 @@ import socket
 from journal.rpc.http2.server import Connection
 from journal.rpc.server.dispatch import Dispatcher
 from journal.rpc.server.listener import Listener, PendingConnection
+from journal.security.owner import resolves_to_loopback
 from journal.util.open_files import allowed
 
 _BACKLOG = 1_024
@@ -17,16 +18,18 @@ _ANY = ("", "0.0.0.0", "::")
 
 
 class BuiltinPort:
-    """Implements ``dispatch.Port``. Without a ``listener`` it admits every caller, in plaintext."""
+    """Implements ``dispatch.Port``. Without a ``listener`` it serves only plaintext."""
 
     def __init__(self, dispatcher: Dispatcher, listener: Listener | None) -> None:
         self._dispatcher = dispatcher
         self._listener = listener
         self._loop = asyncio.get_running_loop()
         self._server: asyncio.Server
+        self._is_loopback = False
 
     async def listen(self, host: str, port: int) -> int:
         accepts = allowed(_ACCEPTS_MAX, _ACCEPTS_SHARE)
+        self._is_loopback = resolves_to_loopback(host)
         if host in _ANY and socket.has_dualstack_ipv6():  # like grpcio: IPv4 and IPv6 on one port
             both = socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
             self._server = await self._loop.create_server(self._accepted, sock=both, backlog=accepts)
@@ -42,7 +45,7 @@ class BuiltinPort:
         return number
 
     def _accepted(self) -> asyncio.Protocol:
-        connection = Connection(self._dispatcher, self._loop)
+        connection = Connection(self._dispatcher, self._loop, is_at_loopback_port=self._is_loopback)
         return connection if self._listener is None else PendingConnection(self._listener, connection)
 
     def close_unregistered(self) -> None:

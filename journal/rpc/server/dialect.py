@@ -15,8 +15,9 @@ from typing import Any, NamedTuple, Protocol
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from journal.http import HttpServer, Limits, Reply, Request, text
+from journal.http import Door, HttpServer, Limits, Reply, Request, text
 from journal.rpc.methods import Method
+from journal.security.owner import PROBES, why_not_owner
 from journal.security.policy import Caller
 
 CONNECTIONS_MAX, CONNECTIONS_SHARE = 512, 3 / 16
@@ -65,11 +66,12 @@ class Http1:
             body_bytes_max=dialect.body_bytes_max,
             bodies_bytes_max=BODIES_BYTES_MAX,
         )
-        self._server = HttpServer(self._respond, log, limits, oversized=dialect.oversized)
+        door = Door(serves_strangers=True)  # ``refusal`` decides
+        self._server = HttpServer(self._respond, log, limits, door=door, oversized=dialect.oversized)
         unauthenticated_limits = replace(
             Limits(), connections_max=UNAUTHENTICATED_MAX, files_share=UNAUTHENTICATED_SHARE
         )
-        self._unauthenticated_server = HttpServer(self._respond, log, unauthenticated_limits)
+        self._unauthenticated_server = HttpServer(self._respond, log, unauthenticated_limits, door=door)
         self._arrive, self._arrivals = trio.open_memory_channel[tuple[HttpServer, BridgedStream]](
             _ARRIVALS_MAX
         )
@@ -99,7 +101,10 @@ class Http1:
 
     async def _respond(self, request: Request) -> Reply:
         why = self.refusal(request.caller)
-        return text(why, HTTPStatus.FORBIDDEN) if why else await self.dialect.respond(request)
+        is_local_probe = request.path in PROBES and why == why_not_owner(request.caller)
+        if why and not is_local_probe:
+            return text(why, HTTPStatus.FORBIDDEN)
+        return await self.dialect.respond(request)
 
 
 class BridgedStream(asyncio.Protocol, trio.abc.Stream):

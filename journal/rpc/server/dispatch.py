@@ -34,6 +34,7 @@ from journal.rpc.server.peers import Peers
 from journal.rpc.server.submissions import Answer, Submissions
 from journal.rpc.server.unauthenticated import UnauthenticatedConnections
 from journal.security.identity import Role
+from journal.security.owner import why_stranger
 from journal.security.policy import Caller
 
 RETRY_AFTER_MS = 50
@@ -115,7 +116,7 @@ class Dispatcher:
         http1: Http1 | None = None,
     ) -> None:
         """``handlers``: the unary methods, except SubmitOnce. ``health``: returns a service's serving
-        status, or None if it is unknown. ``listener``: None admits every caller, in plaintext.
+        status, or None if it is unknown. ``listener``: None if the node serves only plaintext.
         ``http1``: holds the dialect served in addition to the journal's own API, if any."""
         self._edge = edge
         self._submissions = submissions
@@ -137,8 +138,9 @@ class Dispatcher:
         self._peers = peers
         self._listener = listener
         self._http1 = http1
-        if http1 is not None and listener is not None:
-            http1.refusal = listener.refusal
+        self._refusal = listener.refusal if listener is not None else partial(why_stranger, access=None)
+        if http1 is not None:
+            http1.refusal = self._refusal
         self._unauthenticated = UnauthenticatedConnections()
         self._pools = Connections(edge.limits.connections_max)
         self._ports: list[Port] = []
@@ -238,18 +240,19 @@ class Dispatcher:
     def opened(self, connection: ServedConnection) -> bool:
         if self._is_closing:
             return False
-        if self._listener is not None:
-            caller = connection.caller
-            why = self._listener.refusal(caller)
-            if why:
-                self._listener.log_refusal(caller, why)
-            elif caller.identity is not None:
-                self._edge.audit.login(caller)
-                self._edge.note_certificate(caller, connection.certificate)
-            if why or (caller.is_tls and caller.identity is None):
-                self._unauthenticated.opened(connection, why)
-                self._connections.add(connection)
-                return True
+        caller = connection.caller
+        why = self._refusal(caller)
+        if why and self._listener is not None:
+            self._listener.log_refusal(caller, why)
+        elif why and caller.uid is not None:  # without a user, it is mostly a port check that has closed
+            self._edge.audit.write("refused", caller, what="connect", why=why)
+        elif caller.identity is not None:
+            self._edge.audit.login(caller)
+            self._edge.note_certificate(caller, connection.certificate)
+        if why or (caller.is_tls and caller.identity is None):
+            self._unauthenticated.opened(connection, why)
+            self._connections.add(connection)
+            return True
         if not self._pools.opened(connection):
             self._edge.counters.limits_hit[LIMIT] += 1
         if not connection.caller.is_tls:

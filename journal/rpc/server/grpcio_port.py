@@ -3,7 +3,8 @@
 One handler receives every call as bytes and passes it to the dispatcher, like the built-in server does. So
 routing, limits and permissions are the same on both.
 
-grpcio reports calls, not connections, so calls are grouped by the client's address and certificate.
+grpcio reports calls, not connections, so calls are grouped by the client's address, and its certificate or
+user. The user is looked up for each call.
 """
 
 from __future__ import annotations
@@ -27,8 +28,10 @@ from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.grpcio_connection import GrpcioConnection
 from journal.rpc.server.grpcio_sockets import Sockets
 from journal.rpc.server.listener import Listener
+from journal.security.owner import addresses_of, resolves_to_loopback
 from journal.security.policy import Caller
-from journal.util.endpoints import endpoint_of
+from journal.security.socket_users import uid_at
+from journal.util.endpoints import endpoint_of, host_of
 
 
 class GrpcioPort(grpc.GenericRpcHandler):
@@ -47,7 +50,8 @@ class GrpcioPort(grpc.GenericRpcHandler):
             ),
         )
         self._sockets: Sockets
-        self._connections: dict[tuple[str, bytes], GrpcioConnection] = {}
+        self._loopback_addresses: list[tuple[str, int]] = []  # empty unless it listens only there
+        self._connections: dict[tuple[str, bytes, int | None], GrpcioConnection] = {}
         self._stopping: asyncio.Task[None] | None = None
 
     async def listen(self, host: str, port: int) -> int:
@@ -59,6 +63,8 @@ class GrpcioPort(grpc.GenericRpcHandler):
                 port = self._server.add_secure_port(address, server_credentials(self._listener.pem_files))
         except RuntimeError as error:
             raise OSError(str(error)) from None
+        if resolves_to_loopback(host):
+            self._loopback_addresses = [(ip, port) for ip in addresses_of(host)]
         self._sockets = Sockets(port, self._forget_closed)
         await self._server.start()
         return port
@@ -79,13 +85,13 @@ class GrpcioPort(grpc.GenericRpcHandler):
     async def _serve(self, path: str, metadata: Mapping[str, str], _requests: object, context: Any) -> None:
         address = unquote(context.peer()).partition(":")[2]
         pem = context.auth_context()["x509_pem_cert"][0] if self._listener is not None else b""
-        # The certificate is in the key because another client may get the address of a closed connection.
-        key = address, pem
+        uid = None if pem else self._uid_of(address)
+        # Another client may get the address of a closed connection.
+        key = address, pem, uid
         connection = self._connections.get(key)
         if connection is None:
-            caller, trusted_until = (
-                read_certificate(pem, address) if pem else (Caller(None, address), math.inf)
-            )
+            anonymous = Caller(None, address, uid=uid, is_at_loopback_port=bool(self._loopback_addresses))
+            caller, trusted_until = read_certificate(pem, address) if pem else (anonymous, math.inf)
             self._sockets.keep(address)
             forget = partial(self._connections.__delitem__, key)
             connection = GrpcioConnection(self._dispatcher, self._sockets, caller, pem, trusted_until, forget)
@@ -95,11 +101,17 @@ class GrpcioPort(grpc.GenericRpcHandler):
             # grpcio starts calls that it had queued even now. On a return, it would log a warning for each.
             raise asyncio.CancelledError
 
+    def _uid_of(self, address: str) -> int | None:
+        """Return the user of a client. grpcio does not say which of the port's addresses it called."""
+        client = host_of(address), int(address.rpartition(":")[2])
+        uids = {uid_at(client, server) for server in self._loopback_addresses} - {None}
+        return uids.pop() if len(uids) == 1 else None
+
     def close_unregistered(self) -> None:
         # Chosen now: a connection must not escape by making its first call before the sockets are closed.
-        self._sockets.close_all_but({address for address, _pem in self._connections})
+        self._sockets.close_all_but({address for address, *_ in self._connections})
 
     def _forget_closed(self, addresses: set[str]) -> None:
-        for (address, _pem), connection in list(self._connections.items()):
+        for (address, *_), connection in list(self._connections.items()):
             if address in addresses and connection.is_closed:
                 connection.forget()

@@ -29,6 +29,7 @@ from journal.rpc.server.edge import Edge
 from journal.rpc.server.pacing import HANDSHAKES_MAX, HANDSHAKES_SHARE, Pacing
 from journal.security.access import Access
 from journal.security.credentials import Credentials, CredentialsUnusable, PemFiles, Tls, caller_of
+from journal.security.owner import why_stranger
 from journal.security.policy import Caller
 from journal.util.endpoints import host_of
 from journal.util.open_files import allowed
@@ -76,7 +77,7 @@ class Listener:
         if identity is not None and self._is_revoked(caller):
             return f"the certificate of {identity.short} was revoked"
         if caller.is_tls or self._access.allows_plaintext_with(host_of(caller.address)):
-            return ""
+            return why_stranger(caller, self._access)
         tls = self._access.tls
         whom = "TLS only with other machines" if tls is Tls.LOCAL else "TLS only"
         return f"this node accepts {whom} (--tls {tls}): call it with an identity"

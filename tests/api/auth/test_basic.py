@@ -16,8 +16,7 @@ from api.auth.limits import Shares
 from api.auth.policy.principals import Attached, new_key, user_key
 from api.core.ports import Dialect, port
 from journal.http import Request, text
-from journal.security.policy import Caller
-from tests.support.api.signed import ELSEWHERE, HERE, KEY, SECRET, World, basic, of_user, signed
+from tests.support.api.signed import ELSEWHERE, HERE, KEY, SECRET, World, basic, caller_at, of_user, signed
 
 
 async def whoami(visit):
@@ -31,7 +30,7 @@ def served(world, **more):
 
     async def ask(headers, method="GET", address=ELSEWHERE, path="/who"):
         headers = {"host": "localhost:5050", **headers}
-        return await respond(Request(method, path, "", headers, caller=Caller(address=address)))
+        return await respond(Request(method, path, "", headers, caller=caller_at(address)))
 
     return ask
 

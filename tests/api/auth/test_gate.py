@@ -26,7 +26,18 @@ from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
 from journal.types import Revision
 from tests.support.api.app import TARGET
-from tests.support.api.signed import ELSEWHERE, HERE, KEY, NOW, SECRET, World, of_user, record, signed
+from tests.support.api.signed import (
+    ELSEWHERE,
+    HERE,
+    KEY,
+    NOW,
+    SECRET,
+    World,
+    caller_at,
+    of_user,
+    record,
+    signed,
+)
 
 
 async def test_a_user_is_heard_and_known() -> None:
@@ -207,14 +218,19 @@ async def test_a_secret_that_no_vault_opens_is_a_fault_to_try_again() -> None:
     assert (await world.ask(signed())).startswith("500 ServerException: The access key's secret cannot be")
 
 
-async def test_local_hears_everybody_from_this_machine_alone() -> None:
+async def test_local_needs_no_key_only_from_the_owner() -> None:
     world = World(Auth.LOCAL)
     assert await world.ask(signed(key="any", secret="any", address=HERE)) == ""
-    bare = Request("POST", "/", "", {"x-amz-target": f"{TARGET}.ListClusters"}, b"", Caller(None, HERE))
+    bare = Request("POST", "/", "", {"x-amz-target": f"{TARGET}.ListClusters"}, b"", caller_at(HERE))
     assert await world.ask(bare) == ""
     assert world.seen == ["arn:aws:iam::123456789012:root"] * 2
     assert "does not match" in await world.ask(signed(secret="any", address=HERE))
     assert "UnrecognizedClientException" in await world.ask(signed(key="any", secret="any"))
+    for uid, reason in (4_242, "not uid 4242"), (None, "not a proxy"):
+        stranger = Caller(address=HERE, uid=uid)
+        assert reason in await world.ask(replace(bare, caller=stranger))
+        assert reason in await world.ask(replace(signed(key="any", secret="any"), caller=stranger))
+        assert await world.ask(replace(signed(more={"x-amz-meta": reason}), caller=stranger)) == ""
 
 
 async def test_one_caller_does_not_starve_the_others() -> None:
@@ -245,7 +261,7 @@ def test_the_gate_knows_the_teams_of_its_users() -> None:
 
 def keyless(method: str = "POST", caller: Caller | None = None, **headers: str) -> Request:
     sent = {"host": "127.0.0.1:8400"} | {name.replace("_", "-"): value for name, value in headers.items()}
-    return Request(method, "/", "Action=GetCallerIdentity", sent, b"", caller or Caller(None, HERE))
+    return Request(method, "/", "Action=GetCallerIdentity", sent, b"", caller or caller_at(HERE))
 
 
 @pytest.mark.parametrize("mode", [Auth.OFF, Auth.ALLOW, Auth.LOCAL])

@@ -13,12 +13,12 @@ import pytest
 import trio
 
 from journal.http import Door, HttpServer, Limits, Reply, Request, listeners, text
-from journal.http.door import is_loopback
 from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls, host_name_of
 from journal.security.identity import Role, identity
 from journal.security.policy import Caller
+from journal.util.loopback import is_loopback
 from tests.journal.rpc.harness import Log
 from tests.journal.security.identities import made
 from tests.support.journal.http import GOOD, said

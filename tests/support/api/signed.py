@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
@@ -30,6 +31,7 @@ from journal.http import Reply, Request
 from journal.program.logs import get_logger
 from journal.security.policy import Caller
 from journal.types import Revision
+from journal.util.loopback import is_loopback
 from journal.versions import Record
 from tests.support.api.app import TARGET, app_of
 
@@ -167,4 +169,9 @@ def signed(
     with mock.patch.object(botocore.auth, "get_current_datetime", lambda *_a, **_k: moment):
         botocore.auth.SigV4Auth(Credentials(key, secret, token), service, "eu-west-1").add_auth(asked)
     sent = {name.lower(): value for name, value in asked.headers.items()} | {"host": "api.example:8400"}
-    return Request("POST", path, "", sent, body, Caller(address=address))
+    return Request("POST", path, "", sent, body, caller_at(address))
+
+
+def caller_at(address: str) -> Caller:
+    """Return an anonymous caller; on loopback, it is this process's user."""
+    return Caller(address=address, uid=os.geteuid() if is_loopback(address) else None)

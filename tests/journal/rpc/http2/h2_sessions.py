@@ -39,7 +39,12 @@ SETTING_VALUES = {
     0xF0: (0, 7),  # unknown, and to be ignored
 }
 GRPC = [("content-type", "application/grpc")]
-STUB = SimpleNamespace(cancel=lambda: None, setsockopt=lambda *_option: None)
+STUB = SimpleNamespace(
+    cancel=lambda: None,
+    setsockopt=lambda *_option: None,
+    getpeername=lambda: ("192.0.2.1", 1),
+    getsockname=lambda: ("192.0.2.2", 1),
+)
 """Stands in for a timer and for a socket."""
 
 

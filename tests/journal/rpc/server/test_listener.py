@@ -115,7 +115,7 @@ def test_tls_local_accepts_plaintext_only_from_loopback(node):
             listener = dispatcher_of(here.server)._listener
             assert listener is not None
             assert "TLS only with other machines" in listener.refusal(Caller(address="10.0.0.1:5"))
-            assert not listener.refusal(Caller(address="[::1]:5"))
+            assert not listener.refusal(Caller(address="[::1]:5", uid=0))
 
     run()
 

@@ -1,0 +1,21 @@
+"""Loopback addresses. PURE."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address, IPv6Address, ip_address
+
+from journal.util.endpoints import host_of
+
+RELAY_SOURCE = "127.0.0.254"
+"""The source address of a proxy's connections over loopback. Its user is not that of the proxy's clients."""
+
+
+def ip_of(host: str) -> IPv4Address | IPv6Address:
+    """Parse a socket's IP address; an IPv4-mapped one becomes IPv4. Raises ``ValueError``."""
+    ip = ip_address(host.partition("%")[0])
+    return getattr(ip, "ipv4_mapped", None) or ip
+
+
+def is_loopback(address: str) -> bool:
+    """Return whether ``IP:port`` is a loopback address. False for an empty string."""
+    return bool(address) and ip_of(host_of(address)).is_loopback
