@@ -33,6 +33,7 @@ from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.measure.history import INTERVAL_S
 from cluster.records.instances import NOT_NAMED
 from journal.fleet import TTL_S_DEFAULT
+from journal.program.exposure import named_peer_port
 from journal.program.skeleton import ProgramOptions
 from journal.security.access import Access, find_access
 from journal.util.lazy import dataclass
@@ -126,6 +127,14 @@ class AgentOptions(ProgramOptions):
         from journal.program.node_tls import find_identity  # it knows how to sign, which takes long to import
 
         return find_access(find_identity(self.identity, self.folder), self.tls)
+
+    def listeners(self) -> dict[str, str]:
+        listeners = ProgramOptions.listeners(self)
+        listeners |= named_peer_port("--introspection", self.introspection, ())
+        return listeners | named_peer_port("--logs", self.logs_listen, self.endpoints)
+
+    def state_file(self) -> Path:
+        return self.folder / "agent.json"
 
     def validate(self) -> None:
         """Raise ``ValueError`` that names the option that is wrong."""

@@ -33,6 +33,7 @@ from cluster.measure.recorder import Recorder
 from cluster.measure.shapes import TRAFFIC
 from journal.client import Journal
 from journal.offers import Delete, Offer
+from journal.program.exposure import named_peer_port
 from journal.program.skeleton import ProgramOptions, Refused, open_program, run_with
 from journal.security.access import Access
 from journal.security.credentials import Tls
@@ -54,6 +55,13 @@ class BalancerOptions(ProgramOptions):
     usage_listen: str = ""
     """Where the history of requests is served, ``host:port``; empty: any port."""
     sample_every_s: int = INTERVAL_S
+
+    def listeners(self) -> dict[str, str]:
+        """Those of the process itself. HAProxy's are as public as their routes."""
+        return ProgramOptions.listeners(self) | named_peer_port("--usage", self.usage_listen, self.endpoints)
+
+    def state_file(self) -> Path:
+        return self.folder / NAME
 
     def probe_access(self) -> Access | None:
         """Plain HTTP is served beside HTTPS: scrapers of release 0.2.0 had nothing else."""

@@ -49,7 +49,7 @@ from journal.paxos.membership import Membership
 from journal.program import logs
 from journal.program.compiled import check_compiled
 from journal.program.issued import record_issued
-from journal.program.node_tls import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, keeper_of, life_of
+from journal.program.node_tls import find_identity, keeper_of, life_of
 from journal.program.options import NodeOptions as NodeOptions
 from journal.program.options import membership_of
 from journal.program.process import free_cycles, reuse_large_buffers
@@ -72,7 +72,7 @@ from journal.rpc.server.guard import Guard
 from journal.rpc.server.server import ListenFailed, Server
 from journal.security.access import Access
 from journal.security.audit import AUDIT_LOG_PATH, Audit
-from journal.security.credentials import CredentialsUnusable, Tls
+from journal.security.credentials import CredentialsUnusable
 from journal.snapshots.origin import read_origin
 from journal.storage import Storage
 from journal.storage.ballast import Ballast
@@ -111,6 +111,7 @@ REJOIN = (
     " (docs/guides/members.md)"
 )
 
+ROLES_WARN = "--roles warn lets every identity do everything: omit it once no node logs roles.would_refuse"
 
 UNREADABLE = (
     "nothing of the entry was folded, and nothing is lost: start the version of this program that folded it"
@@ -144,6 +145,8 @@ async def run_node(options: NodeOptions) -> int:
     log = logs.get_logger(node=options.node)
     try:
         check_compiled()
+        options.config()
+        options.exposure().check()
         await _run_and_wait_for_space(options, log)
     except (ValueError, DataFolderError, ListenFailed, Disowned, CredentialsUnusable) as error:
         log.error("node.refused", reason=str(error))
@@ -290,6 +293,11 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
     config = options.config()
     storage = await _open(options)
     try:
+        unsafe = options.exposure().record()
+        if options.roles == "warn":
+            unsafe.append(ROLES_WARN)
+        for setting in unsafe:
+            log.warning("node.unsafe", reason=setting)
         identity = read_identity(storage, str(options.dir))
         assert identity is not None
         identity = await _fetch_mark(storage, identity, options)
@@ -341,6 +349,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             certificate_life=options.certificate_life,
             restored_from=origin.cluster if origin else "",
         )
+        server.unsafe += unsafe
         audit = Audit(options.audit_log or options.dir / AUDIT_LOG_PATH)
         Guard(server.edge, options.policy, audit, is_strict=options.roles == "enforce")
         tasks = [server.add_dialect(Etcd(server.edge))]
@@ -494,8 +503,6 @@ async def run_served(
                 nursery.start_soon(task)
             try:
                 await side.run(server.start)
-                if server.tls is Tls.OFF:
-                    log.warning("node.open_to_all", reason=OPEN_TO_ALL, advice=GIVE_IDENTITY)
                 await node.run()
             except (ListenFailed, StorageError) as error:
                 failure = error

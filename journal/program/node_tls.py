@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
 IDENTITY = "identity"
 """Default certificate directory, inside a process's data directory."""
-OPEN_TO_ALL = "it serves plaintext: anyone who reaches its ports may read, change and delete everything"
-GIVE_IDENTITY = "give it an identity: docs/guides/security.md"
 
 
 def find_identity(named: Path | None, folder: Path) -> Path | None:

@@ -12,6 +12,7 @@ from journal.model.workload import Workload
 from journal.node import NodeConfig
 from journal.paxos.config import PaxosConfig
 from journal.paxos.membership import Member, Membership
+from journal.program.exposure import Exposure, named
 from journal.program.node_tls import find_identity, node_access, tls_mode
 from journal.program.rejoin_plan import REJOIN_MODES
 from journal.rpc.server.edge import EdgeLimits
@@ -60,6 +61,8 @@ class NodeOptions:
     """Certificate directory. None: ``dir/identity`` if that exists, otherwise no identity."""
     tls: str = ""
     """TLS mode: off, allow, local or require. Empty: require if the node has an identity, otherwise off."""
+    is_open: bool = False
+    """Whether it may serve other machines without an identity, because ``--tls off`` was given."""
     certificate_life: timedelta = LIFE
     """Validity period of the certificates that this node signs."""
     policy: Policy | None = None
@@ -112,6 +115,12 @@ class NodeOptions:
         """Return ``node``'s TLS settings; None: plaintext. Raises ``ValueError``, ``CredentialsUnusable``."""
         folder = find_identity(self.identity, self.dir)
         return node_access(folder, self.tls, cluster=self.cluster, node=node, life=self.certificate_life)
+
+    def exposure(self) -> Exposure:
+        listeners = named("--listen", self.listen) | named("--direct-listen", self.direct_listen)
+        listeners |= named("--http-listen", self.http_listen)
+        tls = tls_mode(find_identity(self.identity, self.dir), self.tls)
+        return Exposure(listeners, tls, self.is_open, self.dir / "CURRENT")
 
     def config(self) -> NodeConfig:
         """Return the node's configuration, validated. Raises ``ValueError``."""

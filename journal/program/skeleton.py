@@ -21,6 +21,7 @@ from structlog.typing import FilteringBoundLogger
 from journal.client import ClientConfig, Journal, connect
 from journal.errors import JournalError
 from journal.http import Door
+from journal.program.exposure import Exposure, named
 from journal.program.logs import configure, get_logger
 from journal.program.monitoring import Monitoring
 from journal.program.process import leaves, on_signal
@@ -42,6 +43,8 @@ class ProgramOptions:
     identity: Path | None = None
     tls: str | None = None
     """The client certificate's directory, and when to allow plaintext: see ``journal.client.connect``."""
+    is_open: bool = False
+    """Whether it may serve other machines without an identity, because ``--tls off`` was given."""
     http_listen: str = ""
     """Listen address for ``/metrics``, ``/livez`` and ``/readyz``, ``host:port``. Empty: none."""
     log_level: str = "info"
@@ -55,6 +58,18 @@ class ProgramOptions:
     def access(self) -> Access | None:
         """Return the credentials to connect with; None: plaintext. Raises ``JournalError``."""
         return find_access(self.identity, self.tls)
+
+    def listeners(self) -> dict[str, str]:
+        """Return all addresses on which the program listens, as ``Exposure.listeners``."""
+        return named("--http-listen", self.http_listen)
+
+    def state_file(self) -> Path | None:
+        """Return ``Exposure.state_file``; None for a program without a data directory."""
+        return None
+
+    def exposure(self) -> Exposure:
+        access = self.access()
+        return Exposure(self.listeners(), access.tls if access else "off", self.is_open, self.state_file())
 
     def probe_access(self) -> Access | None:
         """Return the credentials with which ``http_listen`` is served."""
@@ -80,7 +95,8 @@ def run_with[Options: ProgramOptions](
     log = get_logger()
     try:
         options.validate()
-    except ValueError as error:
+        options.exposure().check()
+    except (ValueError, JournalError) as error:
         log.error(f"{name}.refused", reason=str(error))
         return EXIT_FAILED
     raise_limit(log)
@@ -142,6 +158,7 @@ async def open_program(name: str, options: ProgramOptions, *, instance: str = ""
         program = Program(
             options, access, log, Monitoring(name, log, name=instance), nursery.cancel_scope.cancel
         )
+        program.watched.unsafe += options.exposure().record()
         await nursery.start(on_signal, f"{name}.stopping", program.stop, log)
         if options.http_listen:
             nursery.start_soon(program.watched.serve, options.http_listen, Door(options.probe_access()))

@@ -14,6 +14,7 @@ from journal.client import Journal
 from journal.client.members import is_change_applied
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, Unavailable, WrongCluster
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote, Remove
+from journal.program.exposure import is_public
 from journal.status import NodeMember, NodeStatus
 from journal.types import NodeId
 from journal.util.endpoints import endpoint_of, host_of
@@ -200,6 +201,8 @@ def start_words(node: int, endpoint: str, folder: str, like: NodeStatus) -> list
     for option, other in (("--direct-listen", like.direct_port), ("--http-listen", like.http_port)):
         if other and 0 < other + offset < 65_536:
             words += [option, f"{host}:{other + offset}"]
+    if like.tls == "off" and is_public(endpoint) and is_public(like.endpoint):  # the cluster is open already
+        words += ["--tls", "off"]
     if like.transport == GRPCIO:
         words += ["--transport", GRPCIO]
     return [*words, "--cluster", like.cluster]

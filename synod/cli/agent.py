@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from synod.cli.adopt import adopt
-from synod.cli.joining import join, join_token_option, own_identity, own_identity_options
+from synod.cli.joining import is_open_by_name, join, join_token_option, own_identity, own_identity_options
 from synod.cli.options import (
     DIRECTORY,
     PORT,
@@ -277,7 +277,7 @@ def agent(
         pull=Pull(given["pull"]),
         images=ImageLimits(keep_images_s, images_disk_percent),
     )
-    return run(AgentOptions(**given))
+    return run(AgentOptions(is_open=is_open_by_name(), **given))
 
 
 agent.add_command(adopt)

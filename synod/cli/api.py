@@ -11,7 +11,7 @@ from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT, ApiSettings
 from journal.security.access import TLS_CHOICES
 from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
-from synod.cli.joining import join, join_token_option
+from synod.cli.joining import is_open_by_name, join, join_token_option
 from synod.cli.options import FILE, Duration, InSeconds, Number, examples, option, options, program_options
 
 if TYPE_CHECKING:
@@ -163,6 +163,7 @@ def api_options(target: Target, join_token: str | None, **given: Any) -> ApiOpti
         journal=target.cluster,
         identity=target.identity,
         tls=target.tls,
+        is_open=is_open_by_name(),
         settings=settings,
         **given,
     )

@@ -15,7 +15,7 @@ from journal.security.credentials import Credentials
 from journal.util.files import exists
 from synod.cli.common import DEFAULT_TIMEOUT_S, Target, with_journal
 from synod.cli.failures import misuse, rejected
-from synod.cli.joining import join, join_token_option, own_identity
+from synod.cli.joining import is_open_by_name, join, join_token_option, own_identity
 from synod.cli.options import (
     DIRECTORY,
     address_option,
@@ -92,7 +92,7 @@ def balancer(
     if join_token:
         _join(join_token, folder, identity, endpoints)
     given.update(endpoints=endpoints, folder=folder, bind=bind, journal=cluster, identity=identity, tls=tls)
-    return run(BalancerOptions(**given))
+    return run(BalancerOptions(is_open=is_open_by_name(), **given))
 
 
 def _join(token: str, folder: Path, identity: Path | None, endpoints: tuple[str, ...]) -> None:

@@ -69,6 +69,13 @@ def own_identity(identity: Path | None, role: str, folder: Path, token: str | No
     return identity
 
 
+def is_open_by_name() -> bool:
+    """Return whether the command line has ``--tls off``. SYNOD_TLS does not count: `synod env` exports it."""
+    context = click.get_current_context()
+    is_typed = context.get_parameter_source("tls") is click.core.ParameterSource.COMMANDLINE
+    return is_typed and context.params["tls"] == "off"
+
+
 def _role_in(folder: Path) -> str | None:
     try:
         return Credentials(folder).identity.role

@@ -11,7 +11,13 @@ import click
 
 from synod.cli.common import shown_path
 from synod.cli.failures import DONE, misuse
-from synod.cli.joining import certificate_hours_option, join_token_option, own_identity, own_identity_options
+from synod.cli.joining import (
+    certificate_hours_option,
+    is_open_by_name,
+    join_token_option,
+    own_identity,
+    own_identity_options,
+)
 from synod.cli.joining import join as join_cluster
 from synod.cli.options import (
     DIRECTORY,
@@ -46,6 +52,8 @@ from synod.cli.providers import providers_option
         "",
         "Omit --create and --join (and --members) after the first start: a node that lost its data then",
         "reports that, instead of voting with an empty log.",
+        "",
+        "Without an identity (`synod init`) a node serves only loopback, unless it is given --tls off.",
     )
 )
 @option("--node", type=NODE, required=True, help="This node's number.")
@@ -180,6 +188,7 @@ def node(moved: bool, join_token: str | None, **given: Any) -> int:
     given.update(
         identity=identity,
         tls=given["tls"] or "",
+        is_open=is_open_by_name(),
         rejoin=given["rejoin"] or "",
         election_timeout_s=given.pop("election_timeout_ms") / 1000,
         heartbeat_interval_s=given.pop("heartbeat_interval_ms") / 1000,
@@ -276,4 +285,4 @@ def scheduler(cluster: str | None, join_token: str | None, **given: Any) -> int:
 
     if join_token:
         join_cluster(join_token, "scheduler", given["identity"], given["endpoints"])
-    return run(SchedulerOptions(journal=cluster, **given))
+    return run(SchedulerOptions(journal=cluster, is_open=is_open_by_name(), **given))

@@ -347,7 +347,9 @@ class ClusterPlan:
         """Give a process that is to start its identity; return the options that tell it so."""
         # A node needs its identity even while TLS is suspended: the keys of the secrets are kept with it.
         if not (state.has_identities or (state.is_tls_suspended and name.startswith("node-"))):
-            return []
+            # Only a program that creates a cluster with ``endpoints`` of its own can put it on a network.
+            is_local = all(host_of(plan.endpoint) == HOST for plan in state.nodes)
+            return [] if is_local else ["--tls", "off"]
         from journal.security.credentials import Credentials
         from journal.security.identity import identity
         from synod.local.identities import provide

@@ -215,7 +215,7 @@ def test_an_agent_is_not_ready_until_it_has_its_address_and_then_registers_it(tm
     commands = {
         "node": f"--node 1 --cluster c --create --listen {LATE_NODE} --members 1={LATE_NODE}",
         "agent": f"--endpoints {LATE_NODE},192.0.2.2:28001 --logs {MACHINE}:{PORT} --introspection off"
-        " --cgroup-parent= --task-subnet 10.5.1.0/24",
+        " --cgroup-parent= --task-subnet 10.5.1.0/24 --tls off",
     }
     with ExitStack() as stack:
         for name, options in commands.items():

@@ -1,0 +1,103 @@
+"""Keeps a process without an identity on loopback, unless its operator gave ``--tls off``.
+
+Releases up to 1.1.0 served any address. So that an upgrade stops no process, a data directory of theirs stays
+open if its process listens beyond loopback at the first start since. Every start records the outcome in the
+directory. One that was closed once, such as by an identity, never opens again by itself.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import NamedTuple
+
+from journal.util.endpoints import host_of
+from journal.util.files import exists, write_synced
+
+EXPOSURE = "exposure"
+"""The file in a data directory that holds ``CLOSED`` or ``KEPT_OPEN``."""
+CLOSED, KEPT_OPEN = b"closed\n", b"kept open\n"
+GUIDE = "docs/guides/security.md"
+OPEN_BY_NAME = f"--tls off serves other machines without authentication: give it an identity ({GUIDE})"
+OPEN_SINCE_UPGRADE = (
+    f"it serves other machines without authentication, as before its upgrade: give it an identity ({GUIDE})"
+)
+TLS_ALLOW = f"--tls allow accepts peers without a certificate: omit it once all have identities ({GUIDE})"
+
+
+class Exposure(NamedTuple):
+    """A process's listeners, and the settings that decide whether they may face the network."""
+
+    listeners: Mapping[str, str]
+    """Each ``host:port`` by the words that name it in an error. An empty address is no listener."""
+    tls: str
+    """The TLS mode in effect: ``off`` without an identity."""
+    is_open: bool
+    """Whether ``--tls off`` was on the command line."""
+    state_file: Path | None = None
+    """A file that the process's data directory has after any release's first start."""
+
+    def check(self) -> None:
+        """Raise ``ValueError`` if the process must not start. Call it before the directory is created."""
+        if (public := self._public()) and not self.is_open and not self._may_stay_open():
+            raise ValueError(
+                f"{public[0]} can be reached from other machines, and this process has no identity to"
+                f" authenticate them. Give it one (`synod init`, --join-token: {GUIDE}), use a loopback"
+                " address, or give --tls off to let anyone in"
+            )
+
+    def record(self) -> list[str]:
+        """Record in the data directory whether it stays open; return the unsafe settings. After ``check``."""
+        is_public = bool(self._public())
+        if self.state_file is not None:
+            record_exposure(self.state_file.parent, KEPT_OPEN if is_public and not self.is_open else CLOSED)
+        if is_public:
+            return [OPEN_BY_NAME if self.is_open else OPEN_SINCE_UPGRADE]
+        return [TLS_ALLOW] if self.tls == "allow" else []
+
+    def _public(self) -> list[str]:
+        """Return the names of the listeners that would serve other machines without authentication."""
+        if self.tls != "off":
+            return []
+        return [name for name, address in self.listeners.items() if address and is_public(address)]
+
+    def _may_stay_open(self) -> bool:
+        if self.state_file is None:
+            return False
+        try:
+            file = self.state_file.with_name(EXPOSURE)
+            return file.read_bytes() == KEPT_OPEN if exists(file) else exists(self.state_file)
+        except OSError:
+            return False
+
+
+def is_public(address: str) -> bool:
+    """Return whether ``host:port`` is beyond loopback. A name that does not resolve yet may be."""
+    try:
+        results = socket.getaddrinfo(host_of(address), 0, type=socket.SOCK_STREAM)
+        return not all(ip_address(result[4][0]).is_loopback for result in results)
+    except OSError, ValueError:
+        return True
+
+
+def named(option: str, address: str) -> dict[str, str]:
+    """Return the entry of ``Exposure.listeners`` for an option."""
+    return {f"{option} {address}": address}
+
+
+def named_peer_port(option: str, address: str, endpoints: tuple[str, ...]) -> dict[str, str]:
+    """Return the entries for a port that by default is opened on the network of the journal's nodes."""
+    if address:
+        return {} if address == "off" else named(option, address)
+    return {f"its port on the network of {endpoint} ({option})": endpoint for endpoint in endpoints}
+
+
+def record_exposure(folder: Path, exposure: bytes = CLOSED) -> None:
+    """Write a directory's ``EXPOSURE`` if it changed. On a full disk, a later start does."""
+    file = folder / EXPOSURE
+    with suppress(OSError):
+        if not exists(file) or file.read_bytes() != exposure:
+            write_synced(file, exposure, f"{EXPOSURE}.new")
