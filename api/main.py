@@ -33,6 +33,7 @@ from journal.client import Journal
 from journal.collector import calm_the_collector
 from journal.http import Door, HttpServer, Limits, listeners
 from journal.program.clock import Clock
+from journal.program.exposure import named
 from journal.program.logs import get_logger
 from journal.program.monitoring import Monitoring
 from journal.program.skeleton import ProgramOptions, open_program, run_with
@@ -44,6 +45,10 @@ from journal.util.lazy import dataclass
 HEAD_BYTES_MAX = 64 * 1024
 BURST_S = 5
 """So many seconds' worth of a user's requests may come at once."""
+PLAINTEXT = (
+    "--allow-plaintext sends access keys over HTTP, where they can be read: have its clients use HTTPS"
+)
+OPEN_AUTH = "--auth {} gives callers without a key full access: create users, and omit it"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +62,12 @@ class ApiOptions(ProgramOptions):
     """None: in the identity's folder, where there is one."""
     allow_plaintext: bool = False
     """Whether HTTP is served beside HTTPS. Callers are authenticated all the same."""
+    state_listen: str = ""
+    """Blox's second port; ``settings.listen`` is that of its scheduler."""
+
+    def listeners(self) -> dict[str, str]:
+        own = named("--scheduler-listen" if self.state_listen else "--listen", self.settings.listen)
+        return ProgramOptions.listeners(self) | own | named("--state-listen", self.state_listen)
 
     def validate(self) -> None:
         ProgramOptions.validate(self)
@@ -146,9 +157,10 @@ async def _run(
                 serves_strangers=gate.checks_keys,
             )
             if access and options.allow_plaintext:
-                program.log.warning(
-                    "api.plaintext", reason="access keys sent over HTTP can be read in transit"
-                )
+                program.log.warning("api.plaintext", reason=PLAINTEXT)
+                watched.unsafe.append(PLAINTEXT)
+            if access and options.settings.auth in ("off", "allow"):
+                watched.unsafe.append(OPEN_AUTH.format(options.settings.auth))
             await serve(Process(options, app, door, watched, stop, feed))
             background.cancel_scope.cancel()
 

@@ -7,14 +7,13 @@ directory. One that was closed once, such as by an identity, never opens again b
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Mapping
 from contextlib import suppress
-from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple
 
-from journal.util.endpoints import host_of
+from journal.security.owner import resolves_to_loopback
+from journal.util.endpoints import host_port
 from journal.util.files import exists, write_synced
 
 EXPOSURE = "exposure"
@@ -75,10 +74,13 @@ class Exposure(NamedTuple):
 
 
 def is_public(address: str) -> bool:
-    """Return whether ``host:port`` is beyond loopback. A name that does not resolve yet may be."""
+    """Return whether ``host:port`` is beyond loopback, as a name that does not resolve yet may be.
+
+    Raises ``ValueError`` if it is malformed.
+    """
+    host, _port = host_port(address)
     try:
-        results = socket.getaddrinfo(host_of(address), 0, type=socket.SOCK_STREAM)
-        return not all(ip_address(result[4][0]).is_loopback for result in results)
+        return not resolves_to_loopback(host)
     except OSError, ValueError:
         return True
 

@@ -46,5 +46,5 @@ def blox(target: Target, state_listen: str, scheduler_listen: str, **given: Any)
 
     with validating():
         ApiSettings(listen=state_listen).validate()
-    options = api_options(target, listen=scheduler_listen, **given)
+    options = api_options(target, listen=scheduler_listen, state_listen=state_listen, **given)
     return run(options, "blox", partial(serve, state_listen, scheduler_listen))
