@@ -3,7 +3,8 @@
 The answer to an HTTP-01 challenge is its token and the account's thumbprint (RFC 8555, 8.3). So every
 balancer can give it without knowing of any order, and it proves nothing for another account.
 
-A host's plain route is an ordinary rule, which forwards until its certificate is served everywhere.
+A host's plain route redirects once its certificate is served everywhere. Until then it responds with 503,
+unless the site was served in plaintext before.
 """
 
 from __future__ import annotations
@@ -14,10 +15,14 @@ from dataclasses import replace
 from balancer.matching import quoted
 from balancer.wanted import Wanted
 from cluster.network.https import challenge_mark, secured_rules
-from cluster.records import Action, Listener
+from cluster.records import Action, Listener, Rule
 from cluster.records.certificates import SECRETS, Certificate
 
 CHALLENGES = "/.well-known/acme-challenge/"
+_UNAVAILABLE = Action(
+    type="fixed-response",
+    config={"StatusCode": "503", "ContentType": "text/plain", "MessageBody": "No certificate yet"},
+)
 
 
 def without_unissued(wanted: Wanted, has: Callable[[str], bool]) -> Wanted:
@@ -61,16 +66,16 @@ def with_redirects(wanted: Wanted) -> Wanted:
         if host in wanted.certificates and wanted.certificates[host].redirects
     }
 
-    def redirected(listener: Listener) -> Listener:
-        rules = [
-            replace(rule, actions=_redirect(ports[rule.conditions])) if rule.conditions in ports else rule
-            for rule in listener.rules
-        ]
-        return replace(listener, rules=tuple(rules))
+    def served(listener: Listener, rule: Rule) -> Rule:
+        if _is_plain(listener, wanted) and rule.conditions in ports:
+            return replace(rule, actions=_redirect(ports[rule.conditions]))
+        return replace(rule, actions=(_UNAVAILABLE,)) if rule.only_redirects else rule
 
-    return wanted._replace(
-        listeners=tuple(redirected(one) if _is_plain(one, wanted) else one for one in wanted.listeners)
+    listeners = (
+        replace(listener, rules=tuple(served(listener, rule) for rule in listener.rules))
+        for listener in wanted.listeners
     )
+    return wanted._replace(listeners=tuple(listeners))
 
 
 def _redirect(port: int) -> tuple[Action]:

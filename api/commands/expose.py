@@ -15,6 +15,7 @@ import itertools
 import re
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import replace
+from fnmatch import fnmatchcase
 from functools import partial
 from typing import Annotated
 
@@ -110,6 +111,8 @@ class Exposure:
     https: bool = False
     project: str = ""
     """Whose Compose file asks for it."""
+    only_redirects: bool = False
+    """Whether it is the plain route that leads to one with ``https``."""
 
     def __post_init__(self) -> None:
         if self.https and (self.tcp or self.certificate):
@@ -141,7 +144,7 @@ class Exposure:
 
     def routes(self, state: ClusterState) -> tuple[Exposure, ...]:
         """With ``https`` there is a plain route too, which the balancers redirect once they can."""
-        plain = replace(self, port=settings_of(state).http_port, https=False)
+        plain = replace(self, port=settings_of(state).http_port, https=False, only_redirects=True)
         return (plain, self) if self.https else (self,)
 
     @property
@@ -559,6 +562,7 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
         listener = replace(listener, alpn_policy="HTTP2Preferred")
     forward = (Action(forward=(ForwardTo(group=group),)),)
     rule, tags = _rule(listener, wish), (Tag(key=PROJECT_TAG, value=wish.project),) * bool(wish.project)
+    is_new = rule is None or (rule.actions != forward and not (tags and tags[0] in rule.tags))
     if rule is not None and rule.actions == forward:
         tags = ()  # a project does not take over a route that it finds, so it never removes one
     elif rule is not None:
@@ -582,7 +586,21 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
         _require_own(session, call, listener, overlapped(listener, rule))
     if rule is None or not wish.conditions:
         return replace(listener, default_actions=forward)
+    if is_new or not wish.only_redirects:
+        is_closed = wish.only_redirects and not _serves_plaintext(listener, wish, group)
+        rule = replace(rule, only_redirects=is_closed or None)
     return with_rule(listener, rule.id, towards(call.state, replace(rule, tags=tags or rule.tags), group))
+
+
+def _serves_plaintext(listener: Listener, wish: Exposure, group: str) -> bool:
+    """Say whether a wider rule already forwards all the requests of a route to its group."""
+    asked = {condition.field: condition.values[0] for condition in wish.conditions}
+
+    def covers(condition: Condition) -> bool:
+        return any(fnmatchcase(asked.get(condition.field, "*"), pattern) for pattern in condition.values)
+
+    rules = (rule for rule in (*listener.rules, default_rule(listener)) if not rule.only_redirects)
+    return any(group in groups_of(rule) and all(map(covers, rule.conditions)) for rule in rules)
 
 
 def _who_adds(listener: Listener) -> str:

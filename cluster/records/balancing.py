@@ -209,6 +209,8 @@ class Rule(Record):
     conditions: tuple[Condition, ...] = ()
     actions: tuple[Action, ...] = ()
     tags: tuple[Tag, ...] = ()
+    only_redirects: bool | None = None
+    """Whether it only leads to an HTTPS route. Until that has its certificate, requests get 503."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -96,7 +96,8 @@ def test_a_name_that_does_not_point_here_raises_an_alarm_and_backs_off(site):
     orders = site.ca.orders
     assert "Does lost.example point to the balancers" in site.expose("lost.example", "--wait", code=1)
     until(lambda: "point to the balancers" in site.alarm("lost.example"))
-    assert ask(site.http, Host="lost.example") == "ok"
+    assert ask(site.http, Host="lost.example") == 503
+    assert all(str(answer).startswith("token.") for answer in answers())
     assert {balancer["trouble"] for balancer in site.world.synod("lb", "list")["balancers"]} == {""}
     site.ca.dns("clear-servfail", host="lost.example")
     site.expose("lost.example", "--remove")

@@ -120,6 +120,22 @@ def reconciled(journal, now=NOW):
     return journal.state()
 
 
+@pytest.mark.parametrize(
+    ("field", "pattern", "group", "is_served"),
+    [
+        ("host-header", "*.example", "web", True),
+        ("host-header", "*.example", "other", False),
+        ("host-header", "other.example", "web", False),
+        ("path-pattern", "/public/*", "web", False),
+    ],
+)
+def test_only_a_site_that_was_served_in_plaintext_stays_so(field, pattern, group, is_served):
+    conditions, forward = (Condition(field=field, values=(pattern,)),), (ForwardTo(group=group),)
+    rule = Rule(id="r", priority=1, conditions=conditions, actions=(Action(forward=forward),))
+    listener = Listener(id="plain", balancer="synod", rules=(rule,))
+    assert expose._serves_plaintext(listener, expose.Exposure(80, HOST), "web") is is_served
+
+
 def test_nothing_is_redirected_until_every_balancer_has_the_certificate(journal):
     def plain_action():
         return with_redirects(wanted_of(reconciled(journal))).listeners[0].rules[0].actions[0].type
