@@ -16,7 +16,6 @@ from api.batch.checks import Json, record_of, refuse, unsupported
 from api.batch.team_names import SHORT_NAME, shown_name
 from api.core.calls import commits
 from api.ecs.log_groups import check_log_options
-from api.ecs.run_task import ALWAYS_EXEC
 from cluster import offers
 from cluster.fit.strategies import FARGATE
 from cluster.kinds import Kind
@@ -41,6 +40,7 @@ _CONTAINER = f"""
     linuxParameters(devices(hostPath containerPath permissions) initProcessEnabled sharedMemorySize
         tmpfs(containerPath size mountOptions) maxSwap swappiness)
     logConfiguration(logDriver options secretOptions(name valueFrom)) ephemeralStorage.sizeInGiB
+    enableExecuteCommand
 """
 _MOUNT_PORTS = """containerProperties.volumes(
     efsVolumeConfiguration.transitEncryptionPort s3filesVolumeConfiguration.transitEncryptionPort
@@ -72,7 +72,6 @@ def log_group_for(call: Call, name: str) -> str:
     },
     unenforced={
         _MOUNT_OPTIONS: "tasks use the machine's own mount; mount it with TLS and credentials",
-        "containerProperties.enableExecuteCommand": ALWAYS_EXEC,
     },
     refused=f"{' '.join(_REFUSED)} containerProperties.instanceType",
 )

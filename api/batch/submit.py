@@ -180,6 +180,7 @@ def _job(
         count=size or 1,
         overrides=_overrides(call, task, settings),
         tags=tags.merge((), propagated),
+        refuses_exec=definition.container_properties.get("enableExecuteCommand") is False or None,
     )
     if environment := find.environment_of(call.state, queue):
         payer, run = _payer_in(call, environment, payer), _run_in(call, environment, run, task)

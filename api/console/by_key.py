@@ -29,6 +29,7 @@ from api.console.inside import access_of
 from api.console.rows import Json
 from api.core.routes import Route, Visit
 from api.core.settings import EXEC_PATH, LOGS_PATH
+from cluster.access.exec import exec_refusal
 from cluster.ops import ClusterError, find_task
 from cluster.state import ClusterState, TaskView
 from journal.http import Reply
@@ -55,6 +56,8 @@ class Inside:
         view = _task(visit, state)
         need = wire.viewer_of(visit).on("tasks", view.id, "ecs:ExecuteCommand")
         visit.require(need)
+        if why := exec_refusal(state, view):
+            raise invalid(why)
         with translate(ClusterError, invalid), translate(ValueError, invalid):
             container = only_container(state, view, request.query.get("container"))
             wanted = Wanted.unpack(request.body, task=view.id, container=container)

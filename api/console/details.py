@@ -19,6 +19,7 @@ from api.console.rows import Json
 from api.console.viewer import BALANCERS, JOURNAL, USERS, Viewer
 from api.core.routes import Visit
 from api.elbv2.targets import health_in
+from cluster.access.exec import exec_refusal
 from cluster.autoscaling.scaling import scaled
 from cluster.codec import RecordInvalid
 from cluster.deployments.rollback import NothingEarlier, previous_release
@@ -83,6 +84,12 @@ async def detail(past: Past, kind: str, visit: Visit) -> Json:
         describe = partial(jobs.detail, now=visit.api.wall()) if kind == "jobs" else _DETAILS[kind]
         found = describe(state, viewer, name)
         may = [it for it in ACTIONS.get(kind, ()) if visit.may(viewer.to_do(state, kind, name, it))]
+        if (
+            "ExecuteCommand" in may
+            and (task := state.task(viewer.cluster, name))
+            and exec_refusal(state, task)
+        ):
+            may.remove("ExecuteCommand")
         service = state.service(viewer.cluster, name) if kind == "services" else None
     if found is None:
         raise wire.not_found(f"{kind[:-1]} {name} in cluster {viewer.cluster}")

@@ -24,6 +24,7 @@ from api.console import wire
 from api.console.inside import container_of
 from api.console.rows import Json
 from api.core.routes import Visit
+from cluster.access.exec import exec_refusal
 from cluster.ops import ClusterError
 from journal.http import Reply
 from journal.util.lazy import dataclass
@@ -90,6 +91,8 @@ class Terminals:
         view, container = container_of(visit, state)
         need = wire.viewer_of(visit).on("tasks", view.id, "ecs:ExecuteCommand")
         visit.require(need)
+        if why := exec_refusal(state, view):
+            raise invalid(why)
         command, columns = _words(visit.request.body), _columns(visit) or COLUMNS
         machine = state.instance(view.cluster, view.instance)
         if machine is None or not machine.record.logs:

@@ -18,7 +18,7 @@ from api.ecs import SERVICE
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import cluster_of
-from api.ecs.run_task import ALWAYS_EXEC, COUNT_MAX, constraints_of, strategy_of, wanted_task
+from api.ecs.run_task import COUNT_MAX, constraints_of, strategy_of, wanted_task
 from api.ecs.security_groups import PARAMETER
 from api.ecs.strategies import items_of
 from cluster.records import QueuedRun
@@ -26,7 +26,7 @@ from cluster.records.events import Rule, TargetPayer
 from cluster.records.memberships import Membership
 
 ECS_PARAMETERS = """
-    TaskDefinitionArn TaskCount LaunchType Group EnableECSManagedTags PropagateTags
+    TaskDefinitionArn TaskCount LaunchType Group EnableECSManagedTags EnableExecuteCommand PropagateTags
     PlacementConstraints(type expression) PlacementStrategy(type field)
     CapacityProviderStrategy(capacityProvider weight base)
     NetworkConfiguration.awsvpcConfiguration(Subnets SecurityGroups)
@@ -42,7 +42,6 @@ NO_ROLE = Exemption(
     lambda _: False,  # AWS requires it in most calls
 )
 TARGET_UNENFORCED: Mapping[str, str | Exemption] = {
-    "EcsParameters.EnableExecuteCommand": ALWAYS_EXEC,
     "RoleArn": NO_ROLE,
 }
 
@@ -87,6 +86,7 @@ def run_of(
             tags=tuple(tag for tag in task.tags if not tag.key.startswith("aws:")),
             propagate_tags=task.propagate_tags,
             enable_execute_command=task.enable_execute_command,
+            refuses_exec=task.refuses_exec,
             enable_ecs_managed_tags=task.enable_ecs_managed_tags,
             launch_type=task.launch_type,
             reference_id=task.reference_id,

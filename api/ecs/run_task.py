@@ -21,7 +21,7 @@ import trio
 
 from api.auth.policy.charging import Payer, payer_of, team_in
 from api.aws.errors import translate
-from api.aws.parameters import Exemption, acts_on
+from api.aws.parameters import acts_on
 from api.ecs import present, waiting
 from api.ecs.calls import Call
 from api.ecs.definitions import OVERRIDABLE, with_amounts
@@ -72,17 +72,11 @@ PLACEMENT = """
 NETWORK = "networkConfiguration.awsvpcConfiguration(subnets securityGroups)"
 _TASK = f"""
     cluster taskDefinition group startedBy tags(key value) propagateTags enableECSManagedTags {NETWORK}
-    overrides(containerOverrides({OVERRIDABLE}) cpu memory taskRoleArn executionRoleArn
+    enableExecuteCommand overrides(containerOverrides({OVERRIDABLE}) cpu memory taskRoleArn executionRoleArn
         inferenceAcceleratorOverrides(deviceName deviceType) ephemeralStorage.sizeInGiB)
 """
 _STORED = "referenceId overrides.containerOverrides.resourceRequirements.sharingStrategy"
 NO_PUBLIC_IP = {"networkConfiguration.awsvpcConfiguration.assignPublicIp": "tasks have no public addresses"}
-ALWAYS_EXEC = Exemption(
-    "unenforced", "false does not turn exec off; deny ecs:ExecuteCommand in policies", lambda is_on: not is_on
-)
-UNENFORCED: Mapping[str, str | Exemption] = {
-    "enableExecuteCommand": ALWAYS_EXEC,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +94,6 @@ class Outcome:
     f"{_TASK} {PLACEMENT} count clientToken",
     stored=f"{_STORED} platformVersion",
     ignored=NO_PUBLIC_IP,
-    unenforced=UNENFORCED,
     refused="volumeConfigurations",
 )
 async def run_task(call: Call) -> Mapping[str, Any]:
@@ -228,7 +221,6 @@ def _ids(call: Call, cluster: str, count: int, token: str | None) -> list[str]:
     f"{_TASK} containerInstances",
     stored=_STORED,
     ignored=NO_PUBLIC_IP,
-    unenforced=UNENFORCED,
     refused="volumeConfigurations",
 )
 async def start_task(call: Call) -> Mapping[str, Any]:
@@ -361,6 +353,7 @@ def wanted_task(
     task = replace(
         task,
         platform_version=call.get("platformVersion", ""),
+        refuses_exec=call.get("enableExecuteCommand") is False or None,
         network_configuration=call.get("networkConfiguration", {}),
         membership=membership_for(call, state, definition, call.get("networkConfiguration"), [earlier]),
     )

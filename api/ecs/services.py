@@ -23,7 +23,6 @@ from api.ecs.run_task import (
     NETWORK,
     NO_PUBLIC_IP,
     PLACEMENT,
-    UNENFORCED,
     constraints_of,
     payer_for,
     refuse_unsupported,
@@ -88,7 +87,7 @@ _NO_CONNECT = {"enabled": False}
 _service_parameters = acts_on(
     f"""cluster service serviceName taskDefinition desiredCount schedulingStrategy {PLACEMENT} clientToken
     forceNewDeployment healthCheckGracePeriodSeconds tags(key value) propagateTags enableECSManagedTags
-    deploymentController.type availabilityZoneRebalancing {NETWORK}
+    deploymentController.type availabilityZoneRebalancing enableExecuteCommand {NETWORK}
     deploymentConfiguration(strategy maximumPercent minimumHealthyPercent
         alarms(alarmNames enable rollback) bakeTimeInMinutes
         canaryConfiguration(canaryPercent canaryBakeTimeInMinutes)
@@ -108,7 +107,6 @@ _service_parameters = acts_on(
         "gatewayConnectors": "there are no gateways",
         "monitoring": "every service has metrics at high resolution",
     },
-    unenforced=UNENFORCED,
     refused="""volumeConfigurations vpcLatticeConfigurations loadBalancers.loadBalancerName
     serviceConnectConfiguration.services.tls
     deploymentConfiguration(earlySuccessCriteria lifecycleHooks(hookTargetArn roleArn hookDetails))""",
@@ -204,6 +202,8 @@ def _updated(call: Call, before: Mapping[str, Any]) -> Service:
                 raise invalid(f"The daemon scheduling strategy does not support {name}.")
     if not 0 <= call.get("desiredCount", 0) <= COUNT_MAX:
         raise invalid(f"desiredCount must be between 0 and {COUNT_MAX}.")
+    if call.get("enableExecuteCommand") is not None:
+        fields["refusesExec"] = not call.get("enableExecuteCommand") or None
     if call.get("placementConstraints") is not None:
         fields["placementConstraints"] = present.maps(constraints_of(call))
     if call.get("placementStrategy") is not None:

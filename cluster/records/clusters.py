@@ -92,6 +92,7 @@ class QueuedRun(Record):
     tags: tuple[Tag, ...] = ()
     propagate_tags: str = ""
     enable_execute_command: bool = False
+    refuses_exec: bool | None = None
     enable_ecs_managed_tags: bool = on_wire("enableECSManagedTags", default=False)
     launch_type: str = ""
     reference_id: str = ""

@@ -226,6 +226,8 @@ class Service(Record):
     """Not ECS's. How long a task's instance may be unreachable before it is replaced; None: likewise."""
     availability_zone_rebalancing: str = ""
     enable_execute_command: bool = False
+    refuses_exec: bool | None = None
+    """Whether ``enableExecuteCommand`` was last sent as false."""
     enable_ecs_managed_tags: bool = on_wire("enableECSManagedTags", default=False)
     propagate_tags: str = ""
     tags: tuple[Tag, ...] = ()

@@ -132,6 +132,8 @@ class Task(Record):
     tags: tuple[Tag, ...] = ()
     propagate_tags: str = ""
     enable_execute_command: bool = False
+    refuses_exec: bool | None = None
+    """Whether ``enableExecuteCommand`` was sent as false. A service's task goes by its service."""
     enable_ecs_managed_tags: bool = on_wire("enableECSManagedTags", default=False)
     launch_type: str = ""
     platform_version: str = ""

@@ -234,6 +234,8 @@ def task_of_run(run: QueuedRun, definition: TaskDefinition, cluster: str, team: 
     )
     if run.image_digests or run.project_files:
         task = replace(task, image_digests=run.image_digests, project_files=run.project_files)
+    if run.refuses_exec:
+        task = replace(task, refuses_exec=True)
     if run.borrows_from:
         task = replace(task, borrows_from=run.borrows_from)
     if run.network_configuration or run.membership:

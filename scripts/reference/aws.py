@@ -42,8 +42,8 @@ NOT_ENFORCED = """
 **These parameters protect nothing here.** They are accepted, so that files written for AWS still apply.
 A call that asks for one logs `api.parameter_warning` with the resource, and returns the warning in the
 header `x-synod-warnings` (a JSON list), which `synod apply` prints. The same goes for two
-[settings of load balancers](load-balancers.md#not-enforced). `enableExecuteCommand` warns only if it is
-sent as false. `RoleArn` never warns, because AWS requires it in most calls.
+[settings of load balancers](load-balancers.md#not-enforced).
+`RoleArn` never warns, because AWS requires it in most calls.
 
 | parameters | why, and what to do instead |
 |---|---|"""

@@ -17,6 +17,7 @@ from agent.client.local_logs import LocalLog
 from agent.client.logs import LogsAway
 from agent.client.places import Place, TaskElsewhere, definition_of, find_place, only_container
 from agent.client.terminal import is_terminal, wanted_here
+from cluster.access.exec import exec_refusal
 from cluster.feed import ClusterFeed
 from cluster.ops import ClusterError, find_task
 from cluster.state import ClusterState, TaskView
@@ -25,7 +26,7 @@ from synod.cli import completing
 from synod.cli.api_client import KeyTarget, workload_options
 from synod.cli.client import AnyTarget
 from synod.cli.common import Target, load_state, open_feed, print_from, until_interrupted
-from synod.cli.failures import CommandFailed, misuse, unavailable
+from synod.cli.failures import CommandFailed, misuse, rejected, unavailable
 from synod.cli.merged_logs import print_merged
 from synod.cli.options import examples, option, since_option
 from synod.cli.output import emit_bytes
@@ -169,6 +170,8 @@ def way_into(
         return partial(run_command, target, cluster, wanted)
     state = load_state(target)
     view = find_task(state, cluster, task)
+    if why := exec_refusal(state, view):
+        raise rejected(why)
     name = only_container(state, view, container)
     access = target.access()
     try:

@@ -133,8 +133,6 @@ async def test_a_protection_that_is_not_enforced_is_logged_with_its_resource(
         ("ecs:RegisterTaskDefinition", definition("ENABLED"), "task-definition/f", "transitEncryption"),
         ("ecs:CreateService", service("open"), "", ""),
         ("ecs:CreateService", service("web", "sg-1"), "service/default/web", "securityGroups"),
-        ("ecs:UpdateService", {"service": "web", "enableExecuteCommand": True}, "", ""),
-        ("ecs:UpdateService", {"service": "web", "enableExecuteCommand": False}, "web", "ExecuteCommand"),
         ("elbv2:CreateLoadBalancer", {"Name": "a", "Scheme": "internal", "Subnets": ["a"]}, "", ""),
         ("elbv2:CreateLoadBalancer", {"Name": "b", "SecurityGroups": ["sg-1"]}, "app/b/", "SecurityGroups"),
         ("logs:CreateLogGroup", {"logGroupName": "g", "kmsKeyId": "k"}, "log-group:g", "kmsKeyId"),
