@@ -35,6 +35,23 @@ async def visible_job(session: Session, cluster: str, text: str, action: str = S
         raise jobs.JobNotFound(f"cluster {cluster} has no job {text}; {where}") from None
 
 
+async def job_by_slurm_id(session: Session, cluster: str, number: str) -> JobView:
+    """Return the visible job whose script has this ``SLURM_JOB_ID``."""
+    state = (await session.shown()).state
+    await session.permissions.require_own_work(SEE, cluster)
+    views = (
+        state.job(cluster, job_id) for job_id in state.jobs(cluster) if str(jobs.slurm_id(job_id)) == number
+    )
+    match [view for view in views if view and may(session, SEE, view)]:
+        case [view]:
+            return view
+        case []:
+            raise jobs.JobNotFound(f"#SBATCH --dependency: cluster {cluster} has no job {number[:60]}")
+        case several:
+            ids = " or ".join(view.id for view in several)
+            raise Misused(f"#SBATCH --dependency: {number} is ambiguous: write {ids}")
+
+
 async def shown_job(session: Session, cluster: str, text: str) -> JobView:
     """Return the ``visible_job`` for an operation that neither changes nor follows it."""
     await session.narrow(cluster, lambda excerpt: excerpt.add_job(text))

@@ -6,8 +6,10 @@ import random
 import re
 import shlex
 import time
+from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import Annotated
 
@@ -16,20 +18,33 @@ import trio
 from api.auth.policy.charging import check_backlog
 from api.auth.policy.needs import Need
 from api.commands import REPEATS_MAX
-from api.commands.job_lookup import SEE, chosen_tasks, current, may, selected, shown_job, visible_job
+from api.commands.job_lookup import (
+    SEE,
+    chosen_tasks,
+    current,
+    job_by_slurm_id,
+    may,
+    selected,
+    shown_job,
+    visible_job,
+)
 from api.commands.session import Json, Misused, Session
 from api.console import job_rows
+from cluster import keys, offers
 from cluster.batch import jobs
 from cluster.batch.submission import Submission
 from cluster.offers import jobs as job_offers
 from cluster.records import TaskDefinition
-from cluster.records.jobs import Attempt, Job, Outcome, Step
+from cluster.records.jobs import Attempt, Dependency, Job, Outcome, Step
 from cluster.state import ClusterState, JobView
 from cluster.syntax import index_sets
-from journal.offers import Offer
+from journal.model.heartbeats import LATEST_LEVEL
+from journal.offers import Offer, prefix_range
 from schedulers.job.pending import need_of_run
 
 PAGE_ROWS = 200
+SINGLETONS_MAX = 200
+"""Unfinished singletons of one name. Each depends on all earlier ones, any of which may be cancelled."""
 PROGRESS_INTERVAL_S = 0.5
 PROGRESS_CPU_SHARE = 0.02
 """Of a process, for one waiting command: in a large cluster, finding out why tasks wait takes a while."""
@@ -64,10 +79,11 @@ async def submit_job(
     if wait:
         await session.permissions.require_own_work(SEE, cluster)
     await session.require_new_schedulers(["--hold"] * hold + ["--after"] * bool(after))
-    prepared, rng = await prepare(session, cluster, submission, owner, level), random.SystemRandom()
-    if len(after) > REPEATS_MAX:
-        raise Misused(f"--after: expected at most {REPEATS_MAX} jobs, got {len(after)}")
-    awaited = dict.fromkeys([(await visible_job(session, cluster, other)).id for other in after])
+    if submission.singleton or any(other.awaits for other in submission.after_jobs):
+        await session.require_new_schedulers(["#SBATCH --dependency"], LATEST_LEVEL)
+    alone = replace(submission, after_jobs=(), singleton=None)
+    prepared, rng = await prepare(session, cluster, alone, owner, level), random.SystemRandom()
+    awaited = await _awaited(session, cluster, after, submission.after_jobs)
     whole = replace(jobs.after_jobs(prepared.job, awaited), held_at=session.wall() if hold else None)
     if problem := awaited and whole.problem():
         raise Misused(f"--after: {problem}")
@@ -83,10 +99,35 @@ async def submit_job(
 
     def decide(state: ClusterState, job: Job) -> tuple[Offer, str]:
         check_backlog(state, cluster, job)
-        job_id = jobs.new_job_id(job.name, rng)
-        return job_offers.submit_job(cluster, job_id, replace(job, submitted_at=session.wall())), job_id
+        job_id, job = jobs.new_job_id(job.name, rng), replace(job, submitted_at=session.wall())
+        submit = partial(_submit_singleton, state) if submission.singleton else job_offers.submit_job
+        return submit(cluster, job_id, job), job_id
 
     return await report_change(session, cluster, await store(session, prepared, decide), wait=wait)
+
+
+async def _awaited(
+    session: Session, cluster: str, after: Sequence[str], of_script: Sequence[Dependency]
+) -> list[Dependency]:
+    """Return the dependencies of ``--after`` and of ``#SBATCH --dependency``, with the jobs' ids."""
+    if (count := len(after) + len(of_script)) > REPEATS_MAX:
+        raise Misused(f"--after: expected at most {REPEATS_MAX} jobs, got {count}")
+    awaited = [Dependency(step="", job=(await visible_job(session, cluster, other)).id) for other in after]
+    for other in of_script:
+        find = job_by_slurm_id if other.job.isdecimal() else visible_job
+        awaited.append(
+            Dependency(step="", job=(await find(session, cluster, other.job)).id, awaits=other.awaits)
+        )
+    return awaited
+
+
+def _submit_singleton(state: ClusterState, cluster: str, job_id: str, job: Job) -> Offer:
+    """Return an offer that is rejected if a job of the same name was submitted or retried meanwhile."""
+    if len(earlier := jobs.namesakes(state, cluster, job)) >= SINGLETONS_MAX:
+        raise Misused(f"#SBATCH --dependency=singleton: {len(earlier)} jobs of this name have not ended yet")
+    namesakes = prefix_range(keys.job(cluster, keys.job_id(job.name, "")))
+    submit = job_offers.submit_job(cluster, job_id, jobs.after_jobs(job, earlier))
+    return offers.together(submit, Offer((), ranges=(namesakes,), at=state.revision))
 
 
 def _planned_row(session: Session, step: Step, definition: TaskDefinition) -> Json:

@@ -67,7 +67,7 @@ from cluster.state import At, ClusterState
 from cluster.storage.bundles import FRESH_S, files_key, files_of
 from cluster.update import change
 from journal.limits import Limits
-from journal.model.heartbeats import LEVEL
+from journal.model.heartbeats import LATEST_LEVEL
 from journal.offers import Offer, prefix_range
 from journal.util.lazy import dataclass
 from schedulers.job.pending import need_of_run, with_memory
@@ -117,8 +117,10 @@ async def prepare(
     with validating():
         check_name(cluster, "cluster")
         check_name(submission.name, "job")
-    if level > LEVEL:
+    if level > LATEST_LEVEL:
         raise Misused("this API is of an earlier release, and would ignore a part of the job: upgrade it")
+    if submission.after_jobs or submission.singleton:
+        raise Misused("#SBATCH --dependency works only with `synod job run`; a schedule has --overlap")
     await session.require_new_schedulers(newer_keys(submission.job()))
     payer, needs_share = payer_for(session, state, cluster, submission.team)
     family = family_of(session, cluster, payer.team, submission.name)

@@ -12,12 +12,14 @@ from cluster.excerpt import Excerpt
 from cluster.feed import Feed
 from cluster.ops import ClusterError, near
 from cluster.records.bundles import FilesUse
-from cluster.records.jobs import PLAIN_DEPENDENCIES_MAX, PLAIN_STEPS_MAX, Attempt, Dependency, Job
+from cluster.records.jobs import PLAIN_DEPENDENCIES_MAX, PLAIN_STEPS_MAX, Attempt, Awaited, Dependency, Job
 from cluster.state import ClusterState, JobView
 from journal.client import Journal
 from journal.offers import prefix_range
 
 PAGE_TASKS = 500
+SLURM_ID_FIRST, SLURM_IDS = 1_000_000, 1_000_000_000
+"""Slurm's ids are numbers, and programs take their last four digits. Synod's end in hexadecimal digits."""
 
 
 class JobNotFound(ClusterError):
@@ -29,12 +31,34 @@ def new_job_id(name: str, rng: random.Random) -> str:
     return keys.job_id(name, f"{rng.getrandbits(24):06x}")
 
 
-def after_jobs(job: Job, others: Iterable[str]) -> Job:
-    """Return a job whose first steps wait for other jobs, by their ids, to succeed."""
-    awaited = tuple(Dependency(step="", job=other) for other in others)
-    return replace(
-        job, steps=tuple(step if step.after else replace(step, after=awaited) for step in job.steps)
+def slurm_id(job_id: str) -> int | None:
+    """Return the number that a job's script has as ``SLURM_JOB_ID``, or as ``SLURM_ARRAY_JOB_ID``."""
+    try:
+        return SLURM_ID_FIRST + int(job_id.rpartition("-")[2], 16) % SLURM_IDS
+    except ValueError:
+        return None
+
+
+def after_jobs(job: Job, others: Iterable[Dependency]) -> Job:
+    """Return a job whose first steps also wait for other jobs."""
+    awaited = tuple(others)
+    steps = (
+        replace(step, after=tuple(dict.fromkeys((*step.after, *awaited))))
+        if all(other.job for other in step.after)
+        else step
+        for step in job.steps
     )
+    return replace(job, steps=tuple(steps))
+
+
+def namesakes(state: ClusterState, cluster: str, job: Job) -> list[Dependency]:
+    """Return a dependency on the end of each unfinished job that has the same name and submitter."""
+    return [
+        Dependency(step="", job=view.id, awaits=Awaited.END)
+        for view in all_jobs(state, cluster)
+        if (view.job.name, view.job.team, view.job.owner) == (job.name, job.team, job.owner)
+        and not view.state.has_ended
+    ]
 
 
 def find_job(

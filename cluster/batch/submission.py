@@ -12,7 +12,7 @@ from typing import Any
 from cluster.codec import Record, empty_map
 from cluster.records import QueuedRun, Sandbox
 from cluster.records.bundles import JobFiles
-from cluster.records.jobs import KEEP_S_DEFAULT, Job, Step
+from cluster.records.jobs import KEEP_S_DEFAULT, Dependency, Job, Step
 from journal.util.lazy import dataclass
 
 MAIN = "main"
@@ -43,6 +43,10 @@ class Submission(Record):
     keep_s: float = KEEP_S_DEFAULT
     stop_after_failures: int | None = None
     files: JobFiles | None = None
+    after_jobs: tuple[Dependency, ...] = ()
+    """Other jobs that it waits for, each by its id, its name or its ``SLURM_JOB_ID``."""
+    singleton: bool | None = None
+    """Whether it waits for the end of its owner's earlier jobs of the same name."""
     patterns: Mapping[str, str] = empty_map()
     """What ``files:`` names, by its place. Only the command reads this."""
 

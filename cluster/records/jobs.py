@@ -82,6 +82,16 @@ class Outcome(StrEnum):
     """Stopped because another task of its gang did not succeed."""
 
 
+class Awaited(StrEnum):
+    """What a dependency on another job waits for in place of its success."""
+
+    START = "start"
+    """A task of it has been placed, or it has ended."""
+    END = "end"
+    FAILURE = "failure"
+    """It has failed or was cancelled."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dependency(Record):
     step: str
@@ -90,6 +100,8 @@ class Dependency(Record):
     """The id of another job of the cluster; empty: the same job."""
     each: bool = False
     """Whether task n waits only for task n of that step."""
+    awaits: Awaited | None = None
+    """Only for all of another job."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -196,6 +208,8 @@ class Step(Record):
             return f"group {self.run.group[:60]!r} is a service's"
         if not all(NAME.fullmatch(it.step or it.job) and NAME.fullmatch(it.job or "-") for it in self.after):
             return "after: expected names of steps and ids of jobs"
+        if any(other.awaits and other.step for other in self.after):
+            return "after: awaits is only for a whole job"
         if any(limit is not None and limit < 1 for limit in (self.stop_after_failures, self.max_memory)):
             return "stopAfterFailures and maxMemory must be at least 1"
         return self._problem_of_values()

@@ -257,12 +257,13 @@ class Backlog:
         self.changed.update(self._related(source, lambda it: self._entries.get(it, _Entry()).waits_for))
 
     def _tell_dependents(self, source: str, view: JobView | None) -> None:
-        """A step that ends or is set back concerns them; those that pair tasks, every change."""
+        """A start, or a step that ends or is set back, concerns them; those that pair tasks, any change."""
         if source not in self._dependents:
             self._told.pop(source, None)
             return
         ends = view and (
             view.job.retries,
+            view.state,
             view.observed and (view.observed.record.retries, view.observed.record.ended_at),
             [at.record.ended_at for at in view.steps.values()],
         )

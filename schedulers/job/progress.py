@@ -17,6 +17,7 @@ from cluster.records import DesiredStatus, StopCode, TaskStatus
 from cluster.records.jobs import (
     PLAIN_STEPS_MAX,
     Attempt,
+    Awaited,
     Dependency,
     JobData,
     JobState,
@@ -488,10 +489,7 @@ class Progress:
             return self.steps[dependency.step].as_dependency(step, each=dependency.each)
         other = self._state.job(self._view.cluster, dependency.job)
         if other is not None and not dependency.step:
-            has_succeeded = other.state is JobState.SUCCEEDED
-            return Ended(
-                step.all * other.state.has_ended, step.all * has_succeeded, other.status.ended_at or 0.0
-            )
+            return _of_whole_job(other.status, dependency.awaits, step.all)
         found = other.job.step(dependency.step) if other else None
         if other is None or found is None:
             is_unknown = keys.job(self._view.cluster, dependency.job) in self._state.invalid
@@ -510,8 +508,9 @@ class Progress:
             return "an earlier task of it did not succeed"
         if not (other := unmet[0].job):
             return f"{unmet[0].step} did not succeed"
-        is_gone = self._state.job(self._view.cluster, other) is None
-        return f"job {other} {'has expired or was deleted' if is_gone else 'did not succeed'}"
+        if self._state.job(self._view.cluster, other) is None:
+            return f"job {other} has expired or was deleted"
+        return f"job {other} did not {'fail' if unmet[0].awaits is Awaited.FAILURE else 'succeed'}"
 
     def _end(self) -> None:
         cancellation, state, reason = self._view.job.cancellation, JobState.SUCCEEDED, ""
@@ -541,6 +540,18 @@ class Progress:
         known = results_of(self._state, view.cluster, view.id, name)
         results = with_result(known, view.id, view.job.team, attempt)
         return Offer((Put(Kind.RESULTS.key(view.cluster, view.id, name), results.pack()),))
+
+
+def _of_whole_job(status: JobStatus, awaits: Awaited | None, tasks: int) -> Ended:
+    """Return for which of ``tasks`` a dependency on a job is decided, and for which it is met."""
+    has_ended, has_succeeded = status.state.has_ended, status.state is JobState.SUCCEEDED
+    is_met = {
+        None: has_succeeded,
+        Awaited.START: status.state is not JobState.WAITING,
+        Awaited.END: has_ended,
+        Awaited.FAILURE: has_ended and not has_succeeded,
+    }[awaits]
+    return Ended(tasks * (has_ended or is_met), tasks * is_met, status.ended_at or status.started_at or 0.0)
 
 
 def _failures(count: int) -> str:

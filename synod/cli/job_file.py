@@ -50,7 +50,7 @@ def submission_params(
     ``given``: the fields of ``synod.jobs.file.Given``. Changes that are None do not count.
     """
     from cluster.batch.jobs import newer_keys
-    from journal.model.heartbeats import LEVEL
+    from journal.model.heartbeats import LATEST_LEVEL, LEVEL
     from synod.cli.job_files import with_files
 
     submission = replace(
@@ -58,6 +58,8 @@ def submission_params(
     )
     submission = with_files(target, cluster, submission, _path_of(file), send)
     level = {"level": LEVEL} if newer_keys(submission.job()) else {}
+    if submission.after_jobs or submission.singleton:
+        level = {"level": LATEST_LEVEL}
     return {"submission": submission.to_params(), "owner": user_name(), **level}
 
 

@@ -40,7 +40,7 @@ def start_beside(script: Script, directory: str, *, starts_there: bool) -> str:
 
     ``starts_there``: whether it is the task's working directory too.
     """
-    interpreter, original = shlex.join(script.interpreter), posixpath.join(directory, script.name)
+    interpreter, original = script.start, posixpath.join(directory, script.name)
     is_unchanged = f"cmp -s {SAVED} {shlex.quote(original)} 2>/dev/null"
     # The name keeps its suffix, by which Node and others choose a language. The traps outlast a stop.
     hidden = (
@@ -54,7 +54,7 @@ def start_beside(script: Script, directory: str, *, starts_there: bool) -> str:
     else:
         note = f"synod: {original} has changed, and its directory is read-only: running a copy elsewhere"
         itself = f'{is_unchanged} && exec {interpreter} {shlex.quote(original)} "$@"; '
-        start = itself + hidden if _READS_WHOLE.fullmatch(_program_of(script)) else hidden + itself
+        start = itself + hidden if _READS_WHOLE.fullmatch(program_of(script)) else hidden + itself
         start += f"printf '%s\\n' {shlex.quote(note)} >&2; "
     return f'if [ -z "$SYNOD_FILES" ] && [ -d {shlex.quote(directory)}/. ]; then {start}fi; '
 
@@ -62,7 +62,7 @@ def start_beside(script: Script, directory: str, *, starts_there: bool) -> str:
 def _under_name(script: Script, original: str, *, starts_there: bool) -> str:
     """Return a command that runs the saved text under the path ``original``; "" if its language has none."""
     words = " ".join(script.interpreter).split()
-    program, interpreter, path = _program_of(script), shlex.join(script.interpreter), shlex.quote(original)
+    program, interpreter, path = program_of(script), script.start, shlex.quote(original)
     if "-" in words or "--" in words:  # no option can follow
         return ""
     if _PYTHON.fullmatch(program):
@@ -70,10 +70,9 @@ def _under_name(script: Script, original: str, *, starts_there: bool) -> str:
     if program not in _POSIX_SHELLS:
         return ""
     asks_bash = "BASH_SOURCE" in script.text
-    reads_profile = any(re.fullmatch(r"-[a-z]*l[a-z]*|--login", word) for word in words)  # it may cd
     if asks_bash and _moves_before_using_path(script):
         return ""
-    if starts_there and (asks_bash or (program == "bash" and not reads_profile)):
+    if starts_there and (asks_bash or (program == "bash" and not reads_profile(script))):  # a profile may cd
         # BASH_SOURCE cannot be set: it is the path that was opened. So bash opens ./NAME where the text is
         # saved, and the first line moves to where that path means the original.
         first = f"cd {shlex.quote(posixpath.dirname(original))} || exit; "
@@ -97,12 +96,17 @@ def _moves_before_using_path(script: Script) -> bool:
 
 def _may_read_itself(script: Script) -> bool:
     """Python does, in each process that it spawns. A shell script that only takes its path apart does not."""
-    if _program_of(script) not in _POSIX_SHELLS:
+    if program_of(script) not in _POSIX_SHELLS:
         return True
     return _OWN_PATH.search(_PATH_ONLY.sub("", script.text)) is not None
 
 
-def _program_of(script: Script) -> str:
+def reads_profile(script: Script) -> bool:
+    """Say whether a shell script runs in a login shell."""
+    return any(re.fullmatch(r"-[a-z]*l[a-z]*|--login", word) for word in " ".join(script.interpreter).split())
+
+
+def program_of(script: Script) -> str:
     """Return the interpreter's name, also after ``env`` with its options and variables."""
     shebang = " ".join(script.interpreter).split()
     names = (posixpath.basename(word) for word in shebang if not word.startswith("-") and "=" not in word)

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import math
 import posixpath
+import re
 from dataclasses import replace
+from pathlib import PurePosixPath
 from typing import Any
 
 from api.files.shape import Unfit, as_map, flag, items, join, said, structure
@@ -81,13 +83,34 @@ def sandbox_of(task: Fields) -> Sandbox | None:
 
 def starts_beside_file(task: Fields) -> bool:
     """Say whether a task is a process that starts in the directory of its job's file, or below it."""
-    has_image = "image" in task or "image" in task.get("container", _raw_container, {})
     is_elsewhere = "working_directory" in task and not _is_below(task.get("working_directory", string, ""))
     is_raw = (
         bool(task.get("definition", _raw_definition, {}).get("containerDefinitions"))
         and "command" not in task
     )
-    return not (has_image or is_elsewhere or is_raw or "task_definition" in task or sandbox_of(task))
+    return not (has_own_root(task) or is_elsewhere or is_raw or "task_definition" in task)
+
+
+def has_own_root(task: Fields) -> bool:
+    """Say whether a task runs in a container or a sandbox."""
+    return "image" in task or "image" in task.get("container", _raw_container, {}) or bool(sandbox_of(task))
+
+
+def outlasts_task(task: Fields, path: str) -> bool:
+    """Say whether what a task writes at an absolute path is there, or saved, when it has stopped."""
+    volumes = task.get("volumes", lambda value, where: _volumes(value, where, "/"), [])
+    kept = [mount["containerPath"] for volume, mount in volumes if len(volume) > 1]
+    kept += [f"{launch.IN_CONTAINER}/{name}" for name in ("output", "checkpoint")]
+    kept += [launch.FILES_IN_CONTAINER] * task.get("files", flag, False)
+    return not has_own_root(task) or any(
+        PurePosixPath(posixpath.normpath(path)).is_relative_to(top) for top in kept
+    )
+
+
+def keeps_directory(task: Fields) -> bool:
+    """Say whether what a script writes in its working directory outlasts its task."""
+    start = task.get("working_directory", string, ".")
+    return outlasts_task(task, posixpath.join(launch.FILES_IN_CONTAINER, start) if start else "/")
 
 
 def _is_below(path: str) -> bool:
@@ -163,10 +186,10 @@ def _of_task(task: Fields) -> Json:
 
 
 def _overridable(task: Fields) -> Json:
-    gpus, environment = task.get("gpus", _gpus, ""), task.get("environment", variables, {})
+    gpu_count, environment = task.get("gpus", gpus, ""), task.get("environment", variables, {})
     return _given(
         environment=[{"name": name, "value": value} for name, value in environment.items()],
-        resourceRequirements=gpus and [{"type": "GPU", "value": gpus}],
+        resourceRequirements=gpu_count and [{"type": "GPU", "value": gpu_count}],
     )
 
 
@@ -208,6 +231,9 @@ def _launch(
         entry_point, command = launch.of_script(script, prelude, has_own_tmp=has_own_root, beside=beside)
     elif isinstance(command, str):
         task.refuse(("entry_point",), "a command that is a string runs in a shell: give it as a list")
+        if re.match(r"(?:\s|#.*+)*?#(?:SBATCH|SYNOD)\s", command):
+            why = "#SBATCH and #SYNOD lines work only in a script that is the job: use the step's keys"
+            raise Unfit(f"{task.place('command')}: {why}")
         if command.startswith("#!"):
             entry_point, command = launch.of_script(
                 Script(INLINE_SCRIPT, command), prelude, has_own_tmp=has_own_root
@@ -253,7 +279,7 @@ def variables(value: Any, where: str) -> dict[str, str]:
     return {name: _argument(given[name], join(where, name)) for name in sorted(given)}
 
 
-def _gpus(value: Any, where: str) -> str:
+def gpus(value: Any, where: str) -> str:
     if isinstance(value, str) and value.strip().lower() == "all":
         return "ALL"
     return str(between(0, 1_024)(value, where) or "")

@@ -18,7 +18,7 @@ from cluster.batch.submission import NAME_CHARACTERS_MAX, Submission, SubmittedS
 from cluster.records.jobs import DEPENDENCIES_MAX, KEEP_S_DEFAULT, STEPS_MAX
 from journal.util.lazy import dataclass
 from journal.util.text import printable
-from synod.jobs import definition, slurm, step, values
+from synod.jobs import definition, sbatch, slurm, srun, step, values
 from synod.jobs.launch import Script
 from synod.jobs.script import is_script, read_script
 from synod.jobs.surprises import single_values, surprises
@@ -59,15 +59,15 @@ def read_job(
     stem = re.sub("[^A-Za-z0-9_-]", "_", posixpath.splitext(file_name)[0])[:NAME_CHARACTERS_MAX] or "job"
     if is_script(text, file_name):
         script, own, lines = read_script(text, source, file_name)
-        borrowed, tasks = slurm.read_directives(script.text, source, warn)
-        with _placed(source, lines | {option: line for _, option, line in borrowed.values()}):
+        with _placed(source, lines):
             fields = Fields(own, "", (*KEYS, *step.KEYS), step.ELSEWHERE)
             fields.refuse(("after", "after_each", "when"), "a script is a job of one step: use a job file")
-            for key, (value, option, _) in borrowed.items():
-                if key not in fields and not (key == "values" and "count" in fields):
-                    fields.set(key, str(value), option)
+        directives = slurm.read_directives(script.text, source, fields, warn)
+        srun.check_calls(script, source, directives.tasks or 1)
+        with _placed(source, {**lines, **directives.lines}):
+            slurm.apply(directives, fields, directory, given.directory)
             place = partial(_place, source, lines)
-            submission = _of_script(script, fields, given, stem, directory, place, source, tasks)
+            submission = _of_script(script, fields, given, stem, directory, place, source, directives)
             for note in surprises(script, fields, directory, given.directory, given.variables):
                 warn(f"{source}: {note}")
             return submission
@@ -92,7 +92,7 @@ def _of_script(
     directory: str,
     place: partial[str],
     source: str,
-    slurm_tasks: int | None,
+    directives: slurm.Directives,
 ) -> Submission:
     _apply(given, [fields])
     slurm.multiply_memory(fields)
@@ -101,14 +101,20 @@ def _of_script(
         fields.set("files", wanted, fields.place("files"))
     submission = replace(_submission(fields, given, stem, []), patterns=patterns)
     script = replace(script, arguments=tuple(definition.arguments([*given.arguments], "arguments")))
-    if slurm.has_directives(script.text):
+    if sbatch.has_directives(script.text) or srun.is_called(script):
         start = posixpath.normpath(
             posixpath.join(directory, fields.get("working_directory", values.string, ""))
         )
         submitted_in = start if start == given.directory else directory
-        script = replace(script, prelude=slurm.exports(fields, submission.name, submitted_in, slurm_tasks))
+        exports = slurm.exports(fields, submission.name, submitted_in, directives.tasks)
+        script = slurm.with_commands(replace(script, prelude=exports), fields, directives.streams)
     only = step.read_step("main", fields, (), directory, script)
-    return replace(submission, steps=(replace(only, place=source),))
+    return replace(
+        submission,
+        steps=(replace(only, place=source),),
+        after_jobs=directives.after_jobs,
+        singleton=directives.singleton or None,
+    )
 
 
 def _apply(given: Given, tasks: Sequence[Fields]) -> None:
@@ -147,6 +153,9 @@ def _of_document(document: Any, changes: Given, stem: str, directory: str, place
     ]
     submission = replace(_submission(fields, changes, stem, steps), patterns=patterns)
     _check_graph(submission, tasks, where)
+    for task in tasks.values():
+        if task.get("priority", step.read_priority, submission.priority) < submission.priority:
+            raise Unfit(f"{task.place('priority')}: expected at least the job's, {submission.priority}")
     return submission
 
 

@@ -23,7 +23,8 @@ KEEPER = (*SHELL, _OUTLAST, "sh")
 a process: it outlasts the others, for 2 s or, after SIGTERM, until SIGKILL."""
 SIGNAL_ALL = {"name": "TINI_KILL_PROCESS_GROUP", "value": "1"}
 """Has the engine's init process pass SIGTERM on to all of the command's process group."""
-FILES_IN_CONTAINER = "/synod/files"
+IN_CONTAINER = "/synod"
+FILES_IN_CONTAINER = f"{IN_CONTAINER}/files"
 SAVED = '"$synod_script"'
 """Where ``of_script`` has saved the script, as a word of the shell."""
 
@@ -36,6 +37,15 @@ class Script:
     arguments: tuple[str, ...] = ()
     prelude: str = ""
     """Shell commands that come before it."""
+    setup: str = ""
+    """Those that come first, while the task is still in its own directory."""
+    launcher: str = ""
+    """Words of the shell that come before its interpreter."""
+
+    @property
+    def start(self) -> str:
+        """The words of the shell that come before its file."""
+        return self.launcher + shlex.join(self.interpreter)
 
     @property
     def interpreter(self) -> list[str]:
@@ -89,5 +99,6 @@ def of_script(
         f'synod_script={file}; if [ ! -f {SAVED} ] || [ "$(cat {SAVED} && echo .)" != "$1." ]; then '
         f'[ ! -f {SAVED} ] || chmod u+w {SAVED}; printf %s "$1" >{SAVED} || exit; fi; shift; '
     )
-    run = f'exec {shlex.join(script.interpreter)} {SAVED} "$@"'
-    return [*SHELL, save + prelude + script.prelude + beside + run, "sh"], [script.text, *script.arguments]
+    run = f'exec {script.start} {SAVED} "$@"'
+    commands = save + script.setup + prelude + script.prelude + beside + run
+    return [*SHELL, commands, "sh"], [script.text, *script.arguments]

@@ -2,123 +2,95 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
 from api.files.json_text import InputInvalid
 from api.files.shape import Unfit, said
+from cluster.batch.jobs import SLURM_ID_FIRST, SLURM_IDS
 from cluster.batch.submission import NAME_CHARACTERS_MAX
+from cluster.kinds import NAME
+from cluster.records.jobs import Awaited, Dependency
 from cluster.syntax import numbers
 from cluster.syntax.index_sets import COUNT_MAX
-from synod.jobs import step, values
-from synod.jobs.script import without_comment
+from synod.jobs import definition, srun, step, values
+from synod.jobs.launch import Script
+from synod.jobs.sbatch import Option, read_options
+from synod.jobs.srun import Streams
 from synod.jobs.values import Fields
-from synod.jobs.words import shell_words
 
 CPU_UNITS_A_CORE = 1_024
-WARNINGS_MAX = 20
-_SHORT = {
-    "-a": "--array",
-    "-t": "--time",
-    "-c": "--cpus-per-task",
-    "-G": "--gpus",
-    "-J": "--job-name",
-    "-n": "--ntasks",
-    "-N": "--nodes",
-}
-_FOREIGN = re.compile(r"#(?:PBS|BSUB|\$)(?=\s+-)")
+_AWAITED = {"afterok": None, "afterany": Awaited.END, "afternotok": Awaited.FAILURE, "after": Awaited.START}
+_ONE_MACHINE = "a script runs on one machine: for several, use #SYNOD count= and gang"
 _TIME = re.compile(r"(?:([0-9]{1,9})-)?([0-9]{1,9}(?::[0-9]{1,9}){0,2})")
 _MEMORY = re.compile(r"([0-9]{1,12})(?:([KMGT])B?)?", re.IGNORECASE)
 _GPUS = re.compile(r"(?:([\w.+-]+):)?([0-9]{1,4})")
-_JOB_NUMBER = "$((1000000 + 0x${SYNOD_JOB##*-} % 1000000000))"
-"""Slurm's ids are numbers, and programs take their last four digits. Synod's end in hexadecimal digits."""
+_JOB_NUMBER = f"$(({SLURM_ID_FIRST} + 0x${{SYNOD_JOB##*-}} % {SLURM_IDS}))"
+"""``cluster.batch.jobs.slurm_id``, for the shell."""
 
-
-class Option(NamedTuple):
-    value: str
-    line: int
+Keys = dict[str, tuple[Any, str, int]]
+"""By key: its value, the option that gave it, and the line."""
 
 
 class Directives(NamedTuple):
-    keys: dict[str, tuple[Any, str, int]]
-    """By key of a job file: its value, the option that gave it, and the line."""
-    tasks: int | None = None
+    keys: Keys
+    """Those of a job file."""
+    tasks: int | None
     """How many processes the script asks room for, if it says. It is started once, as in Slurm."""
+    environment: Mapping[str, str]
+    streams: Streams
+    after_jobs: tuple[Dependency, ...]
+    singleton: bool
+    lines: Mapping[str, int]
+    """By option."""
 
 
-def has_directives(text: str) -> bool:
-    return re.search(r"^[ \t]*#SBATCH\s", text, re.MULTILINE) is not None
-
-
-def read_directives(text: str, source: str, warn: Callable[[str], object]) -> Directives:
-    """Raises ``InputInvalid``."""
-    options: dict[str, Option] = {}
-    ignored: list[str] = []
-    for line, name, value in _options(text, source, ignored):
-        if name in _READERS:
-            options[name] = Option(value, line)  # the last one counts, as in Slurm
-        else:
-            ignored.append(f"{line}: #SBATCH {name[:60]} is ignored")
-    keys: dict[str, tuple[Any, str, int]] = {}
-    for name, read in _READERS.items():
-        if (option := options.get(name)) is None:
-            continue
+def read_directives(
+    text: str, source: str, own_keys: Container[str], warn: Callable[[str], object]
+) -> Directives:
+    """Read a script's ``#SBATCH`` lines. ``own_keys``: of its ``#SYNOD`` lines. Raises ``InputInvalid``."""
+    options, keys = read_options(text, source, _READERS, own_keys, warn), Keys()
+    for name, (value, line) in options.items():
         try:
-            given = read(option.value)
+            given = _READERS[name](value)
         except Unfit as error:
-            raise InputInvalid(f"{source}:{option.line}: {name}: {error}, got {said(option.value)}") from None
-        if note := given.pop("", None):
-            ignored.append(f"{option.line}: #SBATCH {name}: {note}")
-        keys |= {key: (value, name, option.line) for key, value in given.items()}
-    for note in ignored[:WARNINGS_MAX]:
-        warn(f"{source}:{note}")
-    return _for_all_tasks(keys)
+            raise InputInvalid(f"{source}:{line}: {name}: {error}, got {said(value)}") from None
+        if (needs := given.pop("needs", None)) and needs[0] not in own_keys:
+            raise InputInvalid(f"{source}:{line}: {name}: {needs[1]}: add a line #SYNOD {needs[0]}=")
+        for key, item in given.items():
+            if key in keys and (keys[key][0] != item or key == "memory"):
+                raise InputInvalid(f"{source}:{line}: {name}: it contradicts {keys[key][1]}")
+            keys[key] = item, name, line
+
+    def take(key: str, default: Any) -> Any:
+        return keys.pop(key, (default,))[0]
+
+    tasks, singleton = _for_all_tasks(keys, options, source), take("singleton", False)
+    if singleton and "values" in keys:  # in Slurm each task of an array is a job of the same name
+        keys["parallel"] = 1, *keys["values"][1:]
+    streams = Streams(*(take(field, "") for field in Streams._fields))
+    lines = {name: option.line for name, option in options.items()}
+    return Directives(keys, tasks, take("environment", {}), streams, take("after_jobs", ()), singleton, lines)
 
 
-def _for_all_tasks(keys: dict[str, tuple[Any, str, int]]) -> Directives:
-    """Multiply what is asked for each of Slurm's tasks by their number on one node."""
-    nodes = keys.pop("nodes", (1,))[0]
+def _for_all_tasks(keys: Keys, options: Mapping[str, Option], source: str) -> int | None:
+    """Multiply what is asked for each of Slurm's tasks by their number, and return that."""
     per_node, total = keys.pop("tasks_per_node", None), keys.pop("tasks", None)
-    asked = (-(-total[0] // nodes), *total[1:]) if total else per_node
-    if not asked:
-        return Directives(keys)
-    tasks = asked[0]
+    if total and per_node and total[0] > per_node[0]:
+        raise InputInvalid(f"{source}:{per_node[2]}: --ntasks-per-node: it is below --ntasks; {_ONE_MACHINE}")
+    if not (asked := total or per_node):
+        return None
+    tasks: int = asked[0]
     cpu, option, line = keys.get("cpu", (CPU_UNITS_A_CORE, *asked[1:]))
     if tasks > 1:
         keys["cpu"] = (cpu * tasks, option, line)
-    if "gpus" in keys and keys["gpus"][1] == "--gpus-per-task":
+    if "--gpus-per-task" in options:
         keys["gpus"] = (keys["gpus"][0] * tasks, *keys["gpus"][1:])
-    return Directives(keys, tasks)
-
-
-def _options(text: str, source: str, ignored: list[str]) -> Iterator[tuple[int, str, str]]:
-    """Yield the line, the long name and the value of each option."""
-    is_header = True
-    for number, written in enumerate(text.split("\n"), 1):
-        line = written.strip()
-        is_header = is_header and line[:1] in ("", "#")
-        if is_header and (foreign := _FOREIGN.match(line)):
-            ignored.append(f"{number}: {foreign[0]} lines are ignored: write them as #SYNOD lines")
-        if not re.match(r"#SBATCH\s", line):
-            continue
-        if not (is_header and written.startswith("#")):
-            when = "if it is indented" if is_header else "after the first command"
-            ignored.append(f"{number}: #SBATCH is ignored {when}, as in Slurm")
-            continue
-        try:
-            words = shell_words(without_comment(line.removeprefix("#SBATCH"), needs_space=False))[::-1]
-        except ValueError as error:
-            raise InputInvalid(f"{source}:{number}: {str(error).lower()}") from None
-        while words:
-            word = words.pop()
-            is_short = re.match("-[^-]", word)
-            name, _, value = (word[:2], "", word[2:]) if is_short else word.partition("=")
-            if not value and words and not words[-1].startswith("-"):
-                value = words.pop()
-            yield number, _SHORT.get(name, name), value
+    return tasks
 
 
 def _array(value: str) -> dict[str, Any]:
@@ -145,7 +117,7 @@ def _memory(value: str) -> dict[str, Any]:
     if not (match := _MEMORY.fullmatch(value)):
         raise Unfit("expected a size such as 500M or 4G")
     kib = int(match[1]) << 10 * "KMGT".index((match[2] or "M").upper())
-    return {"memory": -(-kib // 1_024)} if kib else {"": "0 reserves no machine's whole memory here"}
+    return {"memory": -(-kib // 1_024)} if kib else {"needs": ("memory", "0 is not supported")}
 
 
 def _cpus(value: str) -> dict[str, Any]:
@@ -157,21 +129,20 @@ def _cpus(value: str) -> dict[str, Any]:
 def _gpus(value: str) -> dict[str, Any]:
     if not (match := _GPUS.fullmatch(value)):
         raise Unfit("expected a number of GPUs")
-    return {"gpus": int(match[2])} | ({"": f"the type {match[1][:60]} is ignored"} if match[1] else {})
+    needs = {"needs": ("constraints", f"the type {match[1][:60]} is not supported")} if match[1] else {}
+    return {"gpus": int(match[2])} | needs
 
 
 def _gres(value: str) -> dict[str, Any]:
     """Read a list of ``NAME[:TYPE][:COUNT]``."""
-    count, notes = 0, []
-    for item in value.split(","):
+    keys: dict[str, Any] = {}
+    for item in value.split(",") if value.lower() != "none" else ():
         name, _, rest = item.removeprefix("gres/").removeprefix("gres:").partition(":")
         if name != "gpu":
-            notes.append(f"{said(name)} is ignored")
-            continue
+            raise Unfit("only gpu is supported")
         given = _gpus(rest if _GPUS.fullmatch(rest) else f"{rest}:1".removeprefix(":"))
-        count += given["gpus"]
-        notes += [given[""]] if "" in given else []
-    return ({"gpus": count} if count else {}) | {"": "; ".join(notes[:WARNINGS_MAX])}
+        keys |= given | {"gpus": keys.get("gpus", 0) + given["gpus"]}
+    return keys
 
 
 def _number(key: str, value: str) -> dict[str, Any]:
@@ -182,10 +153,48 @@ def _number(key: str, value: str) -> dict[str, Any]:
 
 def _nodes(value: str) -> dict[str, Any]:
     """Read a number, or the least and the most."""
-    given = _number("nodes", value.partition("-")[0])
-    return given | (
-        {"": "the script gets one node's share; see gang in the manual"} if given["nodes"] > 1 else {}
-    )
+    if _number("nodes", value.partition("-")[0])["nodes"] > 1:
+        raise Unfit(f"{_ONE_MACHINE}; expected 1")
+    return {}
+
+
+def _dependency(value: str) -> dict[str, Any]:
+    """Read a list of ``TYPE:JOB[:JOB…]`` and ``singleton``, all of which must be met."""
+    if "?" in value:
+        raise Unfit("alternatives with ? are not supported")
+    items, awaited = value.split(","), list[Dependency]()
+    for kind, *jobs in (item.split(":") for item in items if item != "singleton"):
+        if kind not in _AWAITED or not jobs:
+            raise Unfit("expected afterok:JOB, afterany:JOB, afternotok:JOB, after:JOB or singleton")
+        if any("+" in job for job in jobs):
+            raise Unfit("a delay with + is not supported")
+        if any(re.fullmatch("[0-9]+_[0-9*]+", job) for job in jobs):
+            raise Unfit("a single task of an array is not supported")
+        if not all(map(NAME.fullmatch, jobs)):
+            raise Unfit("expected the id or name of a job; variables are not expanded in #SBATCH lines")
+        awaited += (Dependency(step="", job=job, awaits=_AWAITED[kind]) for job in jobs)
+    return {"after_jobs": tuple(awaited), "singleton": "singleton" in items}
+
+
+def _export(value: str) -> dict[str, Any]:
+    if value.upper() in ("NONE", "NIL"):
+        return {}
+    pairs = [item.partition("=") for item in value.split(",")]
+    if not all(name and equals for name, equals, _ in pairs):
+        raise Unfit("a job does not inherit your environment: use --env; expected NONE or NAME=value")
+    return {"environment": {name: text for name, _, text in pairs}}
+
+
+def _open_mode(value: str) -> dict[str, Any]:
+    if value not in ("append", "truncate"):
+        raise Unfit("expected append or truncate")
+    return {"open_mode": value}
+
+
+def _chdir(value: str) -> dict[str, Any]:
+    if not value:
+        raise Unfit("expected a directory")
+    return {"working_directory": value}
 
 
 def _name(value: str) -> dict[str, Any]:
@@ -204,8 +213,27 @@ _READERS: dict[str, Callable[[str], dict[str, Any]]] = {
     **dict.fromkeys(("--gpus", "--gpus-per-node", "--gpus-per-task"), _gpus),
     "--gres": _gres,
     "--job-name": _name,
+    "--dependency": _dependency,
+    "--export": _export,
+    "--chdir": _chdir,
+    "--input": lambda value: {"input": srun.file_pattern(value)},
+    "--output": lambda value: {"output": srun.file_pattern(value)},
+    "--error": lambda value: {"error": srun.file_pattern(value)},
+    "--open-mode": _open_mode,
 }
-"""Each returns keys with their values, and under "" a warning. They are read in this order."""
+"""Each returns keys with their values, and under ``needs`` a ``#SYNOD`` key that it requires, and why."""
+
+
+def apply(directives: Directives, task: Fields, directory: str, caller: str) -> None:
+    """Set the keys that a script's ``#SYNOD`` lines leave open. ``caller``: where it is submitted."""
+    for key, (value, option, _) in directives.keys.items():
+        if key == "working_directory" and not posixpath.isabs(value):
+            value = posixpath.relpath(posixpath.join(caller or directory, value), directory)
+        if key not in task and not (key == "values" and "count" in task):
+            task.set(key, str(value), option)
+    if directives.environment:
+        own = task.get("environment", definition.variables, {})
+        task.set("environment", {**directives.environment, **own}, "--export")
 
 
 def multiply_memory(task: Fields) -> None:
@@ -226,6 +254,7 @@ def exports(task: Fields, name: str, directory: str, tasks: int | None) -> str:
         "CPUS_PER_TASK": max(cores // (tasks or 1), 1),
         "CPUS_ON_NODE": cores,
         **dict.fromkeys(("PROCID", "LOCALID", "NODEID"), 0),
+        **dict.fromkeys(("NNODES", "JOB_NUM_NODES"), 1),
     }
     # Programs take this one to mean that Slurm starts their processes, and then start none themselves.
     known |= {"NTASKS": tasks} if tasks else {}
@@ -250,3 +279,20 @@ def exports(task: Fields, name: str, directory: str, tasks: int | None) -> str:
     words += [f'SLURM_{key}="{value}"' for key, value in late.items()]
     words.append('SLURM_SUBMIT_DIR="${SYNOD_FILES:-$SLURM_SUBMIT_DIR}"')
     return f"SLURM_SUBMIT_DIR={shlex.quote(directory)}; export {' '.join(words)}; "
+
+
+def with_commands(script: Script, task: Fields, streams: Streams) -> Script:
+    """Return a script that gets its files and an ``srun``. Raises ``Unfit``."""
+    for option, path in (("--output", streams.output), ("--error", streams.error)):
+        if path.startswith("/") and not (path.startswith("/dev/") or definition.outlasts_task(task, path)):
+            raise Unfit(
+                f"{option}: {said(path)} is deleted with the container: use a relative path or a volume"
+            )
+    return srun.with_srun(
+        script,
+        streams,
+        cores=_cores(task),
+        gpus=task.get("gpus", definition.gpus, ""),
+        has_own_root=definition.has_own_root(task),
+        keeps_directory=definition.keeps_directory(task),
+    )

@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection, Iterator
 
 from cluster.batch.submission import Submission
-from synod.jobs import definition, slurm
+from synod.jobs import definition, sbatch
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields
 
@@ -37,7 +37,7 @@ def surprises(
         option = f'-e {lacking[0]}="${lacking[0]}"'
         yield f"it reads {names}, but a job does not inherit your environment: pass {option}"
     is_elsewhere = caller not in ("", directory) and "working_directory" not in task
-    if is_elsewhere and slurm.has_directives(script.text) and definition.starts_beside_file(task):
+    if is_elsewhere and sbatch.has_directives(script.text) and definition.starts_beside_file(task):
         yield (
             f"it starts in {directory}, but in Slurm it would start here: for that, add "
             f"#SYNOD working_directory={posixpath.relpath(caller, directory)}"

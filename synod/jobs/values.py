@@ -48,7 +48,7 @@ class Fields:
             if item is not None:
                 self._given[name] = item, place
 
-    def __contains__(self, name: str) -> bool:
+    def __contains__(self, name: object) -> bool:
         return name in self._given
 
     def set(self, name: str, value: Any, place: str) -> None:

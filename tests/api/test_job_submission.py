@@ -17,6 +17,7 @@ from api.ecs import deleted
 from api.ecs.arns import EcsArns
 from api.ecs.sweep import Sweep
 from cluster import keys
+from cluster.batch.jobs import JobNotFound, slurm_id
 from cluster.containers import sandbox
 from cluster.records import DefinitionStatus
 from cluster.records.jobs import PLAIN_STEPS_MAX
@@ -80,6 +81,43 @@ async def operator(tmp_path):
 
 ONE = {"a": {"command": "one"}}
 LATER = deleted.JOB_DEFINITION_KEEP_S + 2
+
+
+async def sbatch(operator, options, **params):
+    """Submit a script; return its job's id, and what it waits for."""
+    given = read_job(f"#SBATCH {options}\n".encode(), "j.sh", "/j.sh")
+    job_id = (await jobs.submit_job(operator, cluster="default", submission=given, **params))["job"]
+    [step] = operator.state.job("default", job_id).job.steps
+    return job_id, [(other.job, other.awaits) for other in step.after]
+
+
+async def test_slurms_dependencies_name_jobs_by_number_id_or_name(tmp_path, autojump_clock):
+    async with operator(tmp_path) as it:
+        one, two, three = [(await sbatch(it, f"-J {name}"))[0] for name in "abc"]
+        _, awaited = await sbatch(
+            it, f"-d afterok:{slurm_id(one)}:b,afternotok:{three},after:a", after=("b",)
+        )
+        assert awaited == [(two, None), (one, None), (three, "failure"), (one, "start")]
+        with pytest.raises(JobNotFound, match="--dependency: cluster default has no job 12"):
+            await sbatch(it, "-d afterany:12")
+        with pytest.raises(Misused, match="works only with `synod job run`"):
+            await submission.prepare(it, "default", read_job(b"#SBATCH -d singleton", "j.sh", "/j.sh"))
+
+
+async def test_singletons_that_are_submitted_at_once_wait_for_each_other(tmp_path, autojump_clock):
+    async def submit():
+        submitted.append(await sbatch(it, "-d singleton", owner="ann"))
+
+    async with operator(tmp_path) as it:
+        await sbatch(it, "-J j", owner="bob")
+        await sbatch(it, "-J j-2", owner="ann")
+        submitted = []
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(submit)
+    submitted.sort(key=lambda job: len(job[1]))
+    for count, (_, awaited) in enumerate(submitted):
+        assert set(awaited) == {(earlier, "end") for earlier, _ in submitted[:count]}
 
 
 async def test_equal_steps_share_a_definition_and_a_small_job_is_one_commit(tmp_path, autojump_clock):

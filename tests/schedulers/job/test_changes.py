@@ -9,7 +9,7 @@ from cluster import offers
 from cluster.batch.jobs import after_jobs
 from cluster.offers.jobs import cancel_tasks, change_job, retry_job
 from cluster.records import ContainerStatus, LastStatus
-from cluster.records.jobs import Dependency, Job, When
+from cluster.records.jobs import Awaited, Dependency, Job, When
 from cluster.records.transitions import IllegalTransition
 from schedulers.job.draft import JobDraft
 from schedulers.losses import Absences
@@ -189,12 +189,39 @@ def test_a_job_waits_for_all_of_another(code, state, step):
     world = World(4)
     world.submit("first", world.step("a"), world.step("undo", after=["a"], when=When.FAILURE, parallel=1))
     steps = world.step("next"), world.step("alarm", after=["next"], when=When.FAILURE)
-    world.submit("j", *after_jobs(Job(name="j", steps=steps), ["first"]).steps)
+    world.submit("j", *after_jobs(Job(name="j", steps=steps), [Dependency(step="", job="first")]).steps)
     world.run(10)
     assert world.why("j").startswith("after job first")
     world.script = failing()
     world.finish(task_of(world, "a"), code)
     assert world.complete("j") == state and [each.step for each in world.starts("j")] == [step]
+
+
+@pytest.mark.parametrize(
+    ("awaits", "code", "early", "reason"),
+    [
+        (Awaited.START, 1, 1, ""),
+        (Awaited.END, 1, 0, ""),
+        (Awaited.END, 0, 0, ""),
+        (Awaited.FAILURE, 1, 0, ""),
+        (Awaited.FAILURE, 0, 0, "job first did not fail"),
+    ],
+)
+def test_a_job_waits_for_the_start_the_end_or_the_failure_of_another(awaits, code, early, reason):
+    world = World(4)
+    world.submit("first", world.step("a"), held_at=1.0)
+    after = [Dependency(step="", job="first", awaits=awaits)]
+    world.submit("j", *after_jobs(Job(name="j", steps=(world.step("next"),)), after).steps)
+    world.run(10)
+    assert not world.starts("j")
+    world.must(change_job(world.job("first"), replace(world.job("first").job, held_at=None)))
+    world.run(10)
+    assert len(world.starts("j")) == early
+    world.script = failing()
+    for task in list(world.running()):
+        world.finish(task, code if task.task.job.job == "first" else 0)
+    assert world.complete("j") == ("FAILED" if reason else "SUCCEEDED")
+    assert world.job("j").status.reason == reason and len(world.starts("j")) == (not reason)
 
 
 def test_tasks_that_find_no_room_in_time_are_cancelled():

@@ -15,8 +15,8 @@ SLURM = """\
 #SBATCH -J "my sweep" --array=1-9:4,20%2   # four tasks
 #SBATCH --mem-per-cpu 1G -c2
 #SBATCH --time=1-02:03 --gres=gpu:a100:2
-#SBATCH --partition=long --exclusive
-#PBS -l nodes=1
+#SBATCH --partition=long --requeue
+#SYNOD constraints='attribute:gpu == a100'
 env | sed -n 's/^SLURM_//p'
 #SBATCH --mem=1T
 """
@@ -38,26 +38,20 @@ def output(step, directory, **variables):
 
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-def test_slurms_lines_take_effect_or_are_named(line_end, tmp_path):
+def test_slurms_lines_take_effect(line_end, tmp_path):
     submission = read(SLURM.replace("\n", line_end), notes=(notes := []))
     [only] = submission.steps
     assert [only.step.value(index) for index in range(only.step.count)] == ["1", "5", "9", "20"]
     assert (submission.name, only.step.parallel, only.step.timeout_s) == ("my_sweep", 2, 93_780)
     assert (only.definition["cpu"], only.definition["memory"]) == ("2048", "2048")
     assert only.definition["containerDefinitions"][0]["resourceRequirements"][0]["value"] == "2"
-    assert sorted(notes) == [
-        "a.sh:4: #SBATCH --gres: the type a100 is ignored",
-        "a.sh:5: #SBATCH --exclusive is ignored",
-        "a.sh:5: #SBATCH --partition is ignored",
-        "a.sh:6: #PBS lines are ignored: write them as #SYNOD lines",
-        "a.sh:8: #SBATCH is ignored after the first command, as in Slurm",
-    ]
+    assert notes == ["a.sh:8: #SBATCH is ignored after the first command, as in Slurm"]
     told = output(
         only, tmp_path, SYNOD_JOB="my-j-0000ff", SYNOD_ATTEMPT="2", SYNOD_TASK_INDEX="1", SYNOD_TASK_VALUE="5"
     )
     assert set(told.split()) == {
         *("JOB_NAME=my_sweep", "JOB_ID=100025500001", "RESTART_COUNT=1", "SUBMIT_DIR=/nowhere"),
-        *("PROCID=0", "LOCALID=0", "NODEID=0"),
+        *("PROCID=0", "LOCALID=0", "NODEID=0", "NNODES=1", "JOB_NUM_NODES=1"),
         *(
             "CPUS_PER_TASK=2",
             "CPUS_ON_NODE=2",
@@ -83,13 +77,10 @@ def test_slurms_times(time, seconds):
         ("--ntasks=16 --mem-per-cpu=2G", 16, 32_768, 0, "16 1"),
         ("-n 2 -c 3 --mem=1G --gpus-per-task=2", 6, 1_024, 4, "2 3"),
         ("--nodes=1 --ntasks-per-node=4 --gpus=1", 4, 0, 1, "4 1"),
-        ("--nodes=4 --ntasks=14 --mem-per-cpu=1G", 4, 4_096, 0, "4 1"),
-        ("--nodes=4 --ntasks-per-node=2", 2, 0, 0, "2 1"),
+        ("--nodes=1-4 --ntasks=4 --mem-per-cpu=1G", 4, 4_096, 0, "4 1"),
         ("--ntasks=1", 0, 0, 0, "1 1"),
-        ("--gres=gpu:2080ti:2", 0, 0, 2, "1"),
-        ("--gres=gpu:1g.10gb:1", 0, 0, 1, "1"),
-        ("--gres=lscratch:10,gpu:1,gpu:a100:2", 0, 0, 3, "1"),
-        ("--gres=lscratch:10", 0, 0, 0, "1"),
+        ("--gres=gpu:2080ti:2\n#SYNOD constraints=distinctInstance", 0, 0, 2, "1"),
+        ("--gres=gpu:1g.10gb:1,gpu:2\n#SYNOD constraints=distinctInstance", 0, 0, 3, "1"),
         ("--mem=1G#2G -c 8\n #SBATCH --mem=3G", 0, 1_024, 0, "1"),
     ],
 )
@@ -104,7 +95,6 @@ def test_slurms_amounts(options, cores, mib, gpus, variables, tmp_path):
 @pytest.mark.parametrize(
     ("text", "warning"),
     [
-        ("#SBATCH -N 2", "a.sh:1: #SBATCH --nodes: the script gets one node's share"),
         (" #SBATCH -t 1", "a.sh:1: #SBATCH is ignored if it is indented"),
         ("#SBATCH -t 1", "but in Slurm it would start here: for that, add #SYNOD working_directory=.."),
         ("#SBATCH -t 1\n#SYNOD working_directory=..", ""),
@@ -128,6 +118,18 @@ def test_a_script_that_would_differ_from_its_callers_run_gets_a_warning(text, wa
 def test_a_script_that_starts_where_it_was_submitted_has_that_as_its_submit_directory(tmp_path):
     [only] = read("#SBATCH -t 1\n#SYNOD working_directory=..\necho $SLURM_SUBMIT_DIR", directory="/").steps
     assert output(only, tmp_path, SYNOD_JOB="j-1") == "/\n"
+
+
+def test_slurms_variables_and_directory(tmp_path):
+    (tmp_path / "work").mkdir()
+    text = "#SBATCH --export=A=1,B=2 --chdir=work\n#SYNOD environment.B=3\necho $A $B $PWD"
+    [only] = read(text, directory=str(tmp_path)).steps
+    assert output(only, tmp_path, SYNOD_JOB="j-1") == f"1 3 {tmp_path}/work\n"
+
+
+def test_a_singletons_array_runs_one_task_at_a_time():
+    submission = read("#SBATCH -a 1-9%3 -d singleton")
+    assert submission.singleton and submission.steps[0].step.parallel == 1
 
 
 def test_memory_for_each_core_follows_the_command_line():
@@ -175,13 +177,51 @@ TWO = "tasks: {a: {command: x}, b: {command: y}}"
         ("#SYNOD values=a count=2\n", {}, "a.sh:1: count: it cannot be combined with values"),
         ("#SYNOD memory=1G max_memory=2G\n", {}, "a.sh:1: max_memory: it has no effect unless attempts"),
         ("true", {"sizes": {"memory": "4X"}}, "--memory: expected MiB"),
+        ("#SBATCH -N 2", {}, "a.sh:1: --nodes: a script runs on one machine"),
+        ("#SBATCH -n 4 --ntasks-per-node=2", {}, "a.sh:1: --ntasks-per-node: it is below --ntasks"),
+        (
+            "#SBATCH -p long",
+            {},
+            "a.sh:1: --partition is not supported: remove it, or add a line #SYNOD pool=",
+        ),
+        ("#SBATCH --exclusive", {}, "a.sh:1: --exclusive is not supported"),
+        ("#SBATCH --mail-type=FAIL", {}, "a.sh:1: --mail-type is not supported"),
+        ("#SBATCH --no-requeue", {}, "a.sh:1: --no-requeue is not supported"),
+        ("#SBATCH --ouput=a", {}, "a.sh:1: #SBATCH: unknown option '--ouput'; did you mean --output?"),
+        ("#SBATCH -t 1 hetjob", {}, "a.sh:1: #SBATCH: unknown option 'hetjob'"),
+        ("#SBATCH --requeue now", {}, "a.sh:1: --requeue: expected no value"),
+        ("#SBATCH -t 1\n#SBATCH --time=2", {}, "a.sh:2: --time: line 1 gives it another value"),
+        ("#SBATCH --mem=1G --mem-per-cpu=1G", {}, "a.sh:1: --mem-per-cpu: it contradicts --mem"),
+        ("#SBATCH --mem=0", {}, "a.sh:1: --mem: 0 is not supported: add a line #SYNOD memory="),
+        ("#SBATCH -G a100:1", {}, "a.sh:1: --gpus: the type a100 is not supported"),
+        ("#SBATCH --gres=lscratch:10", {}, "a.sh:1: --gres: only gpu is supported"),
+        ("#SBATCH --export=ALL,A=1", {}, "a.sh:1: --export: a job does not inherit your environment"),
+        ("#SBATCH -d aftercorr:1", {}, "a.sh:1: --dependency: expected afterok:JOB"),
+        ("#SBATCH -d afterok:1?afterok:2", {}, "a.sh:1: --dependency: alternatives with ? are not"),
+        ("#SBATCH -d after:1+5", {}, "a.sh:1: --dependency: a delay with + is not"),
+        ("#SBATCH -d afterok:1_2", {}, "a.sh:1: --dependency: a single task of an array is not"),
+        ("#SBATCH -d afterok:$ID", {}, "a.sh:1: --dependency: expected the id or name of a job"),
+        ("#SBATCH -o %q", {}, "a.sh:1: --output: expected only the patterns"),
+        ("#SBATCH -e ../a", {}, "a.sh:1: --error: expected an absolute path, or one inside"),
+        ("#SBATCH -o /a\n#SYNOD image=x", {}, "a.sh:1: --output: '/a' is deleted with the container"),
+        ("#PBS -l nodes=1", {}, "a.sh:1: #PBS lines are not supported"),
+        (
+            'tasks: {a: {command: "#!/bin/sh\\n#SBATCH -t 1\\n"}}',
+            {},
+            "a.yaml:1: tasks.a.command: #SBATCH and",
+        ),
+        (
+            "tasks: {a: {command: x, priority: 1}}\npriority: 2",
+            {},
+            "a.yaml:1: tasks.a.priority: expected at least",
+        ),
         (TWO, {"sizes": {"cpu": "1"}}, "--cpu: it is for a job of one step, and this has 2"),
         (TWO, {"arguments": ("x",)}, "a.yaml: only a script takes arguments"),
     ],
 )
 def test_a_fault_is_named(text, given, error):
     with pytest.raises(InputInvalid, match=f"^{re.escape(error)}"):
-        read(text, "a.yaml" if text == TWO else "a.sh", **given)
+        read(text, "a.yaml" if text.startswith("tasks") else "a.sh", **given)
 
 
 @pytest.mark.parametrize("count", in_ci(1, [400, 1_500]))
