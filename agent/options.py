@@ -94,6 +94,8 @@ class AgentOptions(ProgramOptions):
     job_data_wait_s: float = job_directories.WAIT_S_DEFAULT
     """How long an agent that has an input or a checkpoint may be unreachable before that counts as lost."""
     runtime: RuntimeKind = RuntimeKind.PROCESS
+    ignore_images: bool | None = None
+    """Run tasks with an image as processes, if those come first. None: ``agent.decide.ignored_images``."""
     confine: bool = False
     """Run only tasks that cannot take this machine over: ``cluster.containers.confinement``."""
     allowed_users: tuple[str, ...] = ()

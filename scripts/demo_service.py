@@ -88,6 +88,7 @@ class ServicePart:
         container = {
             "name": "main",
             "image": "none",
+            "dockerLabels": {"io.synod.runtime": "process"},
             "cpu": 64,
             "memory": 32,
             "command": ["sh", "-c", f"echo version {version}; exec sleep 3600"],

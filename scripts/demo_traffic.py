@@ -67,6 +67,7 @@ class TrafficPart:
         container = {
             "name": "main",
             "image": "none",
+            "dockerLabels": {"io.synod.runtime": "process"},
             "cpu": 64,
             "memory": 32,
             "command": web_command(SERVICE, f"v{version}"),

@@ -139,6 +139,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 os.environ["SYNOD_DETECT"] = (
     "no"  # `synod up` leaves the machine's Docker and HAProxy alone, unless a test asks
 )
+# Most tests give ECS the image that it insists on, and run processes. Tests of the default delete this.
+os.environ["SYNOD_IGNORE_IMAGES"] = "1"
 # No CA by default: a test that forgets pebble must not reach a real one.
 os.environ["SYNOD_ACME_DIRECTORY"] = ""
 
@@ -150,6 +152,7 @@ def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
         if name.startswith("SYNOD_") and name not in (
             "SYNOD_REWRITE",
             "SYNOD_DETECT",
+            "SYNOD_IGNORE_IMAGES",
             "SYNOD_ACME_DIRECTORY",
         ):
             monkeypatch.delenv(name)

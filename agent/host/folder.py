@@ -36,6 +36,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
+from agent.decide.ignored_images import KEPT
 from agent.decide.model import LocalTask
 from agent.host import trees
 from agent.supervision import redo
@@ -90,6 +91,8 @@ class Identity:
     """Tasks from before the journal's successor: where that does not know them, they are taken in."""
     began_with: str = ""
     """The one runtime that it had before it had both."""
+    ignores_images: str = ""
+    """Why it does, if it does: ``agent.decide.ignored_images``."""
 
     @property
     def runtimes(self) -> list[str]:
@@ -332,17 +335,19 @@ def read_identity(path: Path) -> Identity | None:
     try:
         if value["format"] != FORMAT:
             raise FolderError(f"{file} has format {value['format']}, this agent knows {FORMAT}")
+        runtime = str(value.get("runtime", "process"))
         return Identity(
             check_name(value["containerInstance"], "container instance"),
             check_name(value["cluster"], "cluster"),
             str(value.get("journal", "")),
             str(value.get("history", "")),
             bool(value.get("registered", False)),
-            str(value.get("runtime", "process")),
+            runtime,
             str(value.get("engine", "")),
             Revision(int(value.get("seen", 0))),
             tuple(check_name(task, "task") for task in value.get("kept", ())),
             str(value.get("beganWith", "")),
+            str(value.get("ignoresImages", KEPT if runtime.startswith("process") else "")),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise FolderError(f"{file} is damaged: {error!r}") from error
@@ -410,6 +415,7 @@ def _identity_map(identity: Identity) -> dict[str, Any]:
         "history": identity.history,
         "kept": identity.kept,
         "hasRedoLog": True,
+        "ignoresImages": identity.ignores_images,
         **({"beganWith": identity.began_with} if identity.began_with else {}),
     }
 

@@ -1,5 +1,6 @@
 """Chooses a task's runtime: containers or plain processes. PURE.
 
+A task that names an image runs in it, unless its definition or the agent asks by name to ignore images.
 Placement and the agent ask the same function, ``runtime_for``. The agent writes the result down with the
 task, which then keeps it.
 """
@@ -21,7 +22,13 @@ RUNTIMES = "synod.runtimes"
 RUNTIME_LABEL, CONTAINER = "io.synod.runtime", "container"
 """The Docker label, and its value, of a container that must never run as a process."""
 CONTAINER_FIRST = "container-first"
-"""Its value for one that runs as a process only on an agent without Docker."""
+"""Its value for one that takes Docker even where ``--ignore-images`` prefers processes."""
+REFUSES_IMAGES = "synod.refuses-images"
+"""The attribute of an agent that has only processes, and does not ignore images as earlier releases did."""
+NO_DOCKER = (
+    "has no Docker, and the task has an image. To run its command as a process instead, set the docker label"
+    f" {RUNTIME_LABEL}={PROCESS}, or start the agent with --ignore-images"
+)
 IMAGE_CHARACTERS_SHOWN = 200
 ATTACH_LABEL = "io.synod.attach"
 """The Docker label of a container that starts when its user has attached: ``synod run -i``."""
@@ -60,7 +67,20 @@ def as_containers(definition: TaskDefinition) -> TaskDefinition:
 
 
 def needs_processes(definition: TaskDefinition) -> bool:
-    return not all(each.image for each in definition.container_definitions)
+    return not (all(each.image for each in definition.container_definitions) and has_image(definition))
+
+
+def has_image(definition: TaskDefinition) -> bool:
+    """Say whether a container names an image, and its label does not ask to ignore that."""
+    return any(
+        each.image and each.docker_labels.get(RUNTIME_LABEL) != PROCESS
+        for each in definition.container_definitions
+    )
+
+
+def ignores_images(attributes: Mapping[str, str]) -> bool:
+    """Say whether an instance's agent runs a task with an image as processes, if it can."""
+    return attributes.get(RUNTIME) == PROCESS and REFUSES_IMAGES not in attributes
 
 
 def runtime_for(
@@ -122,7 +142,8 @@ def ignored_image(
     if needs_container(definition) or needs_processes(definition):
         return ""
     views = (state.instance(cluster, it) for it in state.instance_ids_with(cluster, RUNTIME, PROCESS))
-    kinds = (runtimes_of(it.attributes) for it in views if it and it.status is not InstanceStatus.INACTIVE)
+    active = (it.attributes for it in views if it and it.status is not InstanceStatus.INACTIVE)
+    kinds = map(runtimes_of, filter(ignores_images, active))
     gets_processes = runtime_for(definition, (PROCESS, DOCKER), overrides) == PROCESS
     kind = next((it for it in kinds if gets_processes or DOCKER not in it), None)
     if kind is None:

@@ -9,6 +9,7 @@ from distributed import Client
 
 def define(name):
     container = {"name": name, "image": "daskdev/dask:2025.9.1", "command": [name], "cpu": 256, "memory": 512}
+    container["dockerLabels"] = {"io.synod.runtime": "process"}  # without this, it runs in the image
     ecs = botocore.session.get_session().create_client("ecs")
     made = ecs.register_task_definition(family=name, networkMode="awsvpc", containerDefinitions=[container])
     return made["taskDefinition"]["taskDefinitionArn"]

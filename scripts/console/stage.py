@@ -63,6 +63,7 @@ class Stage:
         usual = {
             "name": "main",
             "image": "busybox",
+            "dockerLabels": {"io.synod.runtime": "process"},
             "cpu": 128,
             "memory": 64,
             "command": ["sh", "-c", script],

@@ -81,6 +81,7 @@ def prepare(site: Site, say: Callable[[str], None]) -> tuple[str, Route]:
     container = {
         "name": "main",
         "image": "none",
+        "dockerLabels": {"io.synod.runtime": "process"},
         "cpu": CORE // 2,
         "memory": 64,
         "command": [sys.executable, "-I", "-S", shutil.copy(web.__file__, site.folder), "web"],

@@ -71,6 +71,7 @@ class Trial:
         container = {
             "name": "main",
             "image": "none",
+            "dockerLabels": {"io.synod.runtime": "process"},
             "cpu": RESERVED,
             "memory": 32,
             "command": web_command(SERVICE),

@@ -308,6 +308,7 @@ class ControlChaos:
         container = {
             "name": "main",
             "image": "none",
+            "dockerLabels": {"io.synod.runtime": "process"},
             "cpu": 32,
             "memory": 32,
             "portMappings": [{"containerPort": 80}],

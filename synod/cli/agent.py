@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import Any
 
 import click
 
 from synod.cli.adopt import adopt
+from synod.cli.ignore_images import ignore_images_option
 from synod.cli.joining import is_open_by_name, join, join_token_option, own_identity, own_identity_options
 from synod.cli.options import (
     DIRECTORY,
@@ -86,10 +89,10 @@ def _introspection_address(text: str) -> str:
     " it to about a second for every 50 machines.",
 )
 @runtime_option(
-    "Run tasks as local processes, on a Docker engine, or both: then a task that can run either way"
-    " gets the first.",
-    default="process",
+    "Run tasks on a Docker engine, as local processes, or both: then a task with an image gets Docker."
+    "  [default: docker,process where Docker is found; else, or with --ignore-images, process]",
 )
+@ignore_images_option()
 @option(
     "--confine/--no-confine",
     default=False,
@@ -272,12 +275,38 @@ def agent(
     given.update(
         identity=identity,
         reserved_ports=tuple(sorted(set(given["reserved_ports"]))),
-        runtime=RuntimeKind(given["runtime"]),
+        runtime=RuntimeKind(given["runtime"] or _default_runtime(given)),
         reserve_for=given["reserve_for"] and ReserveFor(given["reserve_for"]),
         pull=Pull(given["pull"]),
         images=ImageLimits(keep_images_s, images_disk_percent),
     )
     return run(AgentOptions(is_open=is_open_by_name(), **given))
+
+
+def _default_runtime(given: dict[str, Any]) -> str:
+    """Return ``--runtime`` for an agent that was given none. Once it has had Docker, it waits for that."""
+    from agent.decide.ignored_images import image_setting
+    from agent.host.folder import FolderError, read_identity
+    from cluster.containers.runtimes import DOCKER, PROCESS
+
+    try:
+        known = read_identity(given["folder"])
+    except FolderError:  # the agent reports it
+        known = None
+    if image_setting(given["ignore_images"], [PROCESS], known.ignores_images if known else ""):
+        return known.runtime if known else PROCESS
+    if known and known.runtime == DOCKER:
+        return DOCKER
+    has_docker = (known and DOCKER in known.runtimes) or _answers(given["docker_socket"])
+    return f"{DOCKER},{PROCESS}" if has_docker else PROCESS
+
+
+def _answers(socket: Path) -> bool:
+    if not os.access(socket, os.W_OK):
+        return False
+    from synod.local.finds import find_engine  # slow to import
+
+    return not find_engine(socket).problem
 
 
 agent.add_command(adopt)

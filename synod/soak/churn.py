@@ -128,6 +128,7 @@ class Churn:
         container = {
             "name": "main",
             "image": "none",
+            "dockerLabels": {"io.synod.runtime": "process"},
             "memory": 32,
             "command": command,
             "stopTimeout": 2,

@@ -95,6 +95,7 @@ def main() -> int:
             cpu=100_000,
             memory=100_000,
             runtime=RuntimeKind(told["runtime"]),
+            ignore_images=True,
             docker_socket=Path(told["socket"]),
             pull=agent.docker.Pull.PREFER_CACHED,
             lease_ttl_s=60.0,

@@ -63,6 +63,7 @@ def furnish(docker: Dockerd, folder: Path, venv: str) -> dict[str, str]:
         "PATH": f"{venv}/bin:{os.environ['PATH']}",
         "DOCKER_HOST": f"unix://{docker.socket}",
         "SYNOD_DETECT": "1",
+        "SYNOD_IGNORE_IMAGES": "",
     }
 
 

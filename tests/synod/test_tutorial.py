@@ -28,6 +28,7 @@ def test_from_an_image_to_a_url(docker, synod, tmp_path, monkeypatch):
         "no_proxy": "localhost",
         "DOCKER_HOST": f"unix://{docker.socket}",
         "SYNOD_DETECT": "1",
+        "SYNOD_IGNORE_IMAGES": "",
     }
     for name, value in environment.items():
         monkeypatch.setenv(name, value)

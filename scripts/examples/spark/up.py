@@ -65,7 +65,8 @@ def documents(given: argparse.Namespace, pool: str) -> list[Json]:
     def container(part: str, cpu: int, memory: int, **more: Any) -> Json:
         environment = [{"name": name, "value": str(value)} for name, value in variables.items()]
         plain = {"name": part, "image": "none", "cpu": cpu, "memory": memory}
-        return {**plain, "command": command(part), "environment": environment, **more}
+        labels = {"dockerLabels": {"io.synod.runtime": "process", **more.get("dockerLabels", {})}}
+        return {**plain, "command": command(part), "environment": environment, **more, **labels}
 
     ports = [{"containerPort": it, "hostPort": it} for it in (given.port, given.ui_port)]
     check = {"command": ["HTTP", str(given.ui_port), "/json/"], "interval": 5, "startPeriod": 120}
