@@ -47,6 +47,8 @@ class Site:
     start: Start
     is_over: Callable[[str], bool]
     is_running: Callable[[str], bool]
+    stays: Callable[[str, str], Awaitable[bool]]
+    """Says whether a task's container runs, and is not being stopped."""
     prepare_successor: Callable[[LocalTask, AsyncExitStack], Awaitable[str]]
     outside_holders: Callable[[str], Awaitable[list[str]]]
     """Returns the containers from outside Synod that refer to a volume, also stopped ones."""
@@ -173,6 +175,8 @@ class Work:
         async def finish(_receive: Receive) -> str:
             code = await running.run(say)
             printed = " ".join(errors.decode(errors="replace").split())
+            if not code and not await self._site.stays(run.task, run.container):
+                raise VolumeError(f"task {run.task[:SHOWN]} was stopped during the {what} command")
             if not code:
                 return printed
             if not printed and code in (126, 127):

@@ -22,6 +22,7 @@ from cluster.records import (
     HealthStatus,
     StopCode,
 )
+from cluster.records.tasks import UNKNOWN_EXIT
 from journal.util.lazy import dataclass
 
 States = Mapping[str, ContainerState]
@@ -132,14 +133,18 @@ def _holds(
                 return None
         case DependencyCondition.COMPLETE | DependencyCondition.SUCCESS if is_over:
             if state.exit_code is None:
-                return "whose exit code is unknown"
+                return UNKNOWN_EXIT
             has_failed = dependency.condition is DependencyCondition.SUCCESS and state.exit_code != 0
             return f"which exited with code {state.exit_code}" if has_failed else None
         case DependencyCondition.HEALTHY:
             if state.phase is Phase.RUNNING and state.health is HealthStatus.HEALTHY:
                 return None
             if is_over:
-                return "which has stopped"
+                return (
+                    "which has stopped"
+                    if state.exit_code is not None
+                    else f"which has stopped, and {UNKNOWN_EXIT}"
+                )
     if state.phase is not Phase.RUNNING or dependency.condition not in _AWAITED:
         return Wait()
     reason = f"waits for container {other.name}: {_AWAITED[dependency.condition]}"

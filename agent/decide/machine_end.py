@@ -3,7 +3,7 @@
 A task is written down with the boot that it belongs to. When that boot is over, or is about to be, the task
 is lost with its machine unless it had ended by itself before. Its exit code alone cannot tell: a program that
 saves a checkpoint at SIGTERM exits with 0. So ends are compared with the time at which the shutdown began
-(``agent.host.boots``).
+(``agent.host.boots``). Likewise, whoever stops tasks in place of their agent first marks each container.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dataclasses import field, replace
 from agent.decide.lifecycle import has_ended, states_of
 from agent.decide.model import LEFT, ContainerState, LocalTask, Signalled
 from cluster.records import ContainerStatus, LastStatus, TaskStatus
-from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN
+from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN, SYNOD_STOPPED
 from cluster.state import At
 from journal.util.lazy import dataclass
 
@@ -69,6 +69,8 @@ class Boots:
     """By boot. It has the current one during a shutdown."""
     containers: Containers = field(default_factory=dict)
     """Dated by the machine's clock, like ``ends``."""
+    stops: Mapping[str, Collection[str]] = field(default_factory=dict)
+    """By task, the containers that Synod stopped while no agent was running."""
 
     @property
     def is_shutting_down(self) -> bool:
@@ -78,8 +80,24 @@ class Boots:
         """Say whether the machine was restarted since a task was written down."""
         return local.boot not in ("", self.current)
 
+    def was_stopped(self, local: LocalTask) -> bool:
+        """Say whether Synod stopped a container of a task, or its executor, while no agent was running."""
+        return (local.executor or local.id) in self.stops
+
+    def is_cut_off(self, local: LocalTask) -> bool:
+        """Say whether what ran of a task is gone: with an earlier boot, or because Synod was stopped."""
+        return self.is_past(local) or self.was_stopped(local)
+
     def loss(self, local: LocalTask) -> str | None:
         """Return why a task is lost with its machine; None if it is not, or had ended by itself."""
+        with_boot = self._loss_with_boot(local)
+        if with_boot == MACHINE_SHUT_DOWN or not self.was_stopped(local):
+            return with_boot
+        states, stopped = states_of(local, self.containers), self.stops.get(local.id, ())
+        others = (c for c in local.containers if c.essential and c.name not in stopped)
+        return with_boot if any(has_ended(c, states[c.name]) for c in others) else SYNOD_STOPPED
+
+    def _loss_with_boot(self, local: LocalTask) -> str | None:
         is_past = self.is_past(local)
         if not is_past and not self.is_shutting_down:
             return None

@@ -9,11 +9,15 @@ from __future__ import annotations
 import errno
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from agent.host.folder import container_folder
 from agent.supervisor import write_json
+from journal.util.files import exists
+
+NO_LIVE_RESTORE = "docker-no-live-restore"
 
 
 class Notes:
@@ -47,6 +51,17 @@ class Notes:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
             self._unwritten.setdefault((task, container), {}).update(changes)
+
+    def had_live_restore(self) -> bool:
+        """Say whether the engine had live-restore when an agent last asked it; True if none has."""
+        return not exists(self._folder / NO_LIVE_RESTORE)
+
+    def note_live_restore(self, is_on: bool) -> None:
+        with suppress(OSError):  # the file is empty, so it fits on a full disk
+            if is_on:
+                (self._folder / NO_LIVE_RESTORE).unlink(missing_ok=True)
+            else:
+                (self._folder / NO_LIVE_RESTORE).touch(0o600)
 
     def vanished_at(self, task: str, container: str, note: Mapping[str, Any]) -> float:
         """Return when it was first missed: what is reported of it must not change."""

@@ -1,7 +1,8 @@
 """Distinguishes the effects of a Docker Engine restart on containers from their own exits and failures.
 
 Without live-restore the engine stops them all, with whatever exit code that gives. With it, an engine may
-miss an exit code, and one before version 23 never takes up health checks again.
+miss an exit code, and one before version 23 never takes up health checks again. An engine does not record
+when it last stopped, so an end that no agent saw counts as its doing if it has started again since.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from journal.util.lazy import dataclass
 
 MISSED = "ContainerVanishedError: it ended while Docker was away, which lost its exit code"
 STOPPED = "ContainerVanishedError: Docker was shut down, and has no live-restore"
-_NOTED = {"missedEnd": MISSED, "endWithEngine": STOPPED}
+UNSEEN = "ContainerVanishedError: it ended while its agent was down, and Docker may have stopped it"
+_NOTED = {"missedEnd": MISSED, "endWithEngine": STOPPED, "unseenEnd": UNSEEN, "ownEnd": None}
 """Keys of a container's note. Each has the time of the end that it is about."""
 ABSENCES_MAX = 16
 CHECKS_RESUME_FROM = 23
@@ -65,6 +67,8 @@ class Restarts:
         self._is_exposed: dict[tuple[str, str], bool] = {}
         """By running container: whether an engine without live-restore has left since it was last seen."""
         self._began_at = self.wall()
+        self._had_live_restore = self.notes.had_live_restore()
+        """Of the engine that the previous agent saw last. The restart may have been to turn it on."""
 
     def on_connected(self, info: Mapping[str, Any]) -> None:
         """The stream has begun. ``info``: what its engine says of itself."""
@@ -72,6 +76,7 @@ class Restarts:
         if self._absences:
             self._absences[-1].until = min(self._absences[-1].until, now)
         self._outlived = math.inf if info.get("LiveRestoreEnabled") else now
+        self.notes.note_live_restore(bool(info.get("LiveRestoreEnabled")))
         major = str(info.get("ServerVersion", "")).partition(".")[0]
         if major.isdecimal() and int(major) < CHECKS_RESUME_FROM:
             self._forgets_checks.set()
@@ -100,15 +105,11 @@ class Restarts:
             if ended_at > self._outlived:
                 await self.api.ping()
                 self._outlived = max(self._outlived, ended_at)
-            key = self._cause(state, ended_at)
-            if key is None and await self._was_signalled_by_engine(where, state, ended_at):
-                key = "endWithEngine"
+            key = self._cause(state, ended_at) or await self._hidden_cause(where, state, ended_at) or "ownEnd"
             self._is_exposed.pop(where, None)
-            if key is None:
-                return state
             with suppress(OSError):  # a full disk must not keep a task from stopping
                 self.notes.write(task, container, **{key: ended_at})
-        return replace(state, exit_code=None, reason=_NOTED[key])
+        return replace(state, exit_code=None, reason=_NOTED[key]) if _NOTED[key] else state
 
     def _cause(self, state: ContainerState, ended_at: float) -> str | None:
         for absence in self._absences:
@@ -119,22 +120,26 @@ class Restarts:
                 return "missedEnd"
         return None
 
-    async def _was_signalled_by_engine(
+    async def _hidden_cause(
         self, where: tuple[str, str], state: ContainerState, ended_at: float
-    ) -> bool:
+    ) -> str | None:
         """Cover what the times of absences miss: the clock was set meanwhile, or no agent was running."""
-        if state.exit_code not in (*SIGNALLED, EXIT_UNKNOWN) or state.reason is not None:
-            return False
+        if state.reason is not None:
+            return None
         if where in self._is_exposed:
-            return self._is_exposed[where]
-        # The ends of an earlier boot are judged by ``agent.decide.machine_end``.
-        if not self.wall() - _uptime_s() < ended_at < self._began_at:
-            return False
+            return "endWithEngine" if self._is_exposed[where] else None
+        if min(state.started_at or 0.0, ended_at) >= self._began_at:
+            return None
+        is_signalled = state.exit_code in (*SIGNALLED, EXIT_UNKNOWN)
+        if ended_at <= self.wall() - _uptime_s():  # ``agent.decide.machine_end`` explains a signal then
+            return None if is_signalled else "unseenEnd"
         # An engine creates its default bridge again at each start, unless containers have outlived it.
         bridge = await self.api.network("bridge")
-        if bridge is None or (parse_time(bridge["Created"]) or 0.0) < ended_at:
-            return False
-        return not (await self.api.info()).get("LiveRestoreEnabled")
+        if bridge is not None and (parse_time(bridge["Created"]) or 0.0) < ended_at:
+            return None
+        if self._had_live_restore and (await self.api.info()).get("LiveRestoreEnabled"):
+            return "missedEnd" if state.exit_code == EXIT_UNKNOWN and bridge is not None else None
+        return "endWithEngine" if is_signalled and bridge is not None else "unseenEnd"
 
     async def run(self) -> None:
         """Have an old engine check its containers again, for as long as the agent lives."""

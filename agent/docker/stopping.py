@@ -2,21 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import trio
 
 from agent.docker import spec
-from agent.docker.api import DockerApi, DockerAway
+from agent.docker.api import DockerApi, DockerAway, DockerRefused
 from agent.docker.bridges import CLUSTER
+from agent.supervision.boot_notes import note_stop
 
 
-def stop_all(socket: Path, instance: str, patience_s: float) -> int:
+def stop_all(socket: Path, instance: str, patience_s: float, folder: Path | None = None) -> int:
     """Stop every container of an agent that does not run itself; return how many ran.
 
     They stay where they are: the agent's next life reports how they ended. An engine that is away
-    runs nothing that could be stopped.
+    runs nothing that could be stopped. ``folder``: the agent's, where each stop is noted first.
     """
+
+    def is_noted(labels: Mapping[str, str]) -> bool:
+        task, container = labels.get(spec.TASK, ""), labels.get(spec.CONTAINER, "")
+        return folder is None or note_stop(f"{folder}/tasks/{task}/{container}")
+
+    async def kill(api: DockerApi, container: str) -> None:
+        with suppress(DockerRefused):  # it has ended meanwhile
+            await api.kill(container, "SIGKILL")
 
     async def stop() -> int:
         async with DockerApi(socket) as api:
@@ -25,8 +36,12 @@ def stop_all(socket: Path, instance: str, patience_s: float) -> int:
             pauses = [each["Id"] for each in running if spec.PAUSE in each["Labels"]]
             async with trio.open_nursery() as nursery:
                 for each in running:
-                    if each["Id"] not in pauses:
+                    if each["Id"] in pauses:
+                        continue
+                    if is_noted(each["Labels"]):
                         nursery.start_soon(api.stop, each["Id"], patience_s)
+                    else:  # an exit with 0 would pass for its success
+                        nursery.start_soon(kill, api, each["Id"])
             for pause in pauses:  # what is in its namespace would be killed with it
                 await api.stop(pause, 0)
             return len(running) - len(pauses)

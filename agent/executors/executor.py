@@ -237,7 +237,7 @@ class Executor:
             was_stopped=local is not None and local.task.desired_status is DesiredStatus.STOPPED,
             lost_its_agent=self._is_orphan and not self._checkpoints,
         )
-        if local is not None and (local.is_lost or self._host.agent.boots.is_past(local)):
+        if local is not None and (local.is_lost or self._host.agent.boots.is_cut_off(local)):
             self._ending = WITH_MACHINE
         elif local is not None and is_eviction(local.task.stop_code, local.task.stopped_reason):
             why = local.task.stopped_reason or ""

@@ -103,7 +103,7 @@ class ExecutorKeeper:
         if (inner := self._inner.get(task)) is None:
             await trio.lowlevel.checkpoint()
             return False
-        if self._host.agent.boots.is_past(self._host.agent.local[task]):
+        if self._host.agent.boots.is_cut_off(self._host.agent.local[task]):
             inner.end(WITH_MACHINE)  # if its executor runs, it was started again and does not know the task
         elif not inner.is_to_kill:
             self._executor(inner.local.executor).session.kill(inner)

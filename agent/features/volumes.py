@@ -10,7 +10,7 @@ import trio
 
 from agent.backups.orders import Orders
 from agent.backups.work import Site
-from agent.decide.model import LocalTask
+from agent.decide.model import LocalTask, Phase
 from agent.docker import outsiders
 from agent.docker.api import DockerApi, DockerError
 from agent.docker.outsiders import OF_PROJECTS, compose_containers
@@ -21,7 +21,7 @@ from agent.volumes.both import BothStores
 from agent.volumes.keeper import RETRY_S, VolumeKeeper
 from agent.volumes.serve import PATH, VolumeServer
 from agent.volumes.store import VolumeError
-from cluster.records import LastStatus
+from cluster.records import DesiredStatus, LastStatus
 from cluster.records.backups import BACKUPS_2
 from cluster.records.pins import shared_volumes
 from journal.errors import JournalError
@@ -51,7 +51,13 @@ class Volumes(Feature):
         await agent.presence.has_connected.wait()
         prepare = self.context.feature(Preparations).prepare_successor
         site = Site(
-            self._keeper, agent.start_command, agent.is_over, self._is_running, prepare, self._outside_holders
+            self._keeper,
+            agent.start_command,
+            agent.is_over,
+            self._is_running,
+            self._stays,
+            prepare,
+            self._outside_holders,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keeper.run, agent.presence.has_connected)
@@ -66,6 +72,17 @@ class Volumes(Feature):
     def _is_running(self, task: str) -> bool:
         report = self.context.agent.reported.get(task)
         return report is not None and report.record.last_status is LastStatus.RUNNING
+
+    async def _stays(self, task: str, container: str) -> bool:
+        agent = self.context.agent
+        local = agent.local.get(task)
+        if local is None or local.task.desired_status is DesiredStatus.STOPPED:
+            return False
+        try:  # the agent may not have heard of its end yet
+            state = await agent.machine.runtime_of(task).inspect(task, container)
+        except OSError:
+            return False
+        return state.phase is Phase.RUNNING
 
     async def _watch_compose(self, engine: DockerApi) -> None:
         """Report Compose's containers at once: `synod apply` may follow `docker compose` within a second."""

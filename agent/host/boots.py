@@ -1,8 +1,9 @@
-"""Marker files in an agent's directory that record when a boot of its machine ended.
+"""Marker files in an agent's directory that record when a boot of its machine ended, or Synod stopped.
 
 ==================================  ==========================================================================
 ``shutdown.<boot>``                 the init system is shutting the machine down (``synod.machine.shutdown``)
 ``sigterm-<runtime>.<boot>``        a supervisor got SIGTERM, or an agent that has containers did
+``tasks/*/*/stopped-by-synod``      that container was stopped while its agent was down, as by ``synod down``
 ==================================  ==========================================================================
 
 They are empty, so they fit on a full disk; their time of modification is what counts. ``<boot>`` is the
@@ -16,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from agent.decide.machine_end import BootEnd
-from agent.supervision.boot_notes import SIGTERM_NOTE
+from agent.supervision.boot_notes import SIGTERM_NOTE, STOP_NOTE
 
 SHUTDOWN_NOTE = "shutdown"
 
@@ -40,3 +41,11 @@ def read_ends(folder: Path, boots: Collection[str]) -> dict[str, BootEnd]:
             elif note.stem != SHUTDOWN_NOTE:
                 sigterms[boot][note.stem.removeprefix(SIGTERM_NOTE)] = note.stat().st_mtime
     return {boot: BootEnd(shutdown_at=shutdown_at(folder, boot), sigterm_at=sigterms[boot]) for boot in boots}
+
+
+def read_stops(folder: Path) -> dict[str, set[str]]:
+    """Return the containers that Synod stopped while no agent was running, by task."""
+    stops: dict[str, set[str]] = {}
+    for note in folder.glob(f"tasks/*/[!.]*/{STOP_NOTE}"):
+        stops.setdefault(note.parents[1].name, set()).add(note.parent.name)
+    return stops

@@ -14,7 +14,7 @@ from api.marathon.containers import service_ports
 from api.marathon.fields import Json
 from api.stream.event import iso
 from cluster.network.targets import address_of
-from cluster.records import DesiredStatus, HealthStatus, LastStatus, StopCode
+from cluster.records import DesiredStatus, HealthStatus, LastStatus
 from cluster.records.marathon import AppAction, AppDeployment, AppVersion
 from cluster.state import ClusterState, TaskView
 from schedulers.service.view import FAILURES, is_checked
@@ -28,7 +28,7 @@ def task_state(state: ClusterState, view: TaskView) -> str:
     is_to_stop = view.is_to_stop
     if view.stopped:
         assert view.status is not None
-        has_finished = view.status.exit_code == 0 and view.status.stop_code != StopCode.TASK_FAILED_TO_START
+        has_finished = view.status.has_succeeded
         return "TASK_KILLED" if is_to_stop else "TASK_FINISHED" if has_finished else "TASK_FAILED"
     if is_to_stop:
         return UNREACHABLE if view.task.abandoned else "TASK_KILLING"

@@ -202,6 +202,8 @@ def end_of(view: TaskView) -> Json:
     if view.is_lost_with_machine:
         return {**said, "state": LOST, "source": "SOURCE_AGENT", "reason": AGENT_RESTARTED}
     by_itself = status.stop_code in (StopCode.ESSENTIAL_CONTAINER_EXITED, StopCode.TASK_FAILED_TO_START)
+    if status.stop_code is StopCode.TERMINATION_NOTICE and task.desired_status is not DesiredStatus.STOPPED:
+        return {**said, "state": LOST, "source": "SOURCE_AGENT"}  # by its agent, which was deregistered
     if task.desired_status is DesiredStatus.STOPPED and not by_itself:
         if task.stop_code is StopCode.TERMINATION_NOTICE:
             return {**said, "state": LOST, "source": "SOURCE_AGENT", "reason": PREEMPTED}
@@ -213,6 +215,8 @@ def end_of(view: TaskView) -> Json:
         return {**failed, "reason": "REASON_CONTAINER_LIMITATION_DISK"}
     if task.framework and task.framework.executor and status.exit_code != 0:
         return {**failed, "reason": "REASON_EXECUTOR_TERMINATED"}
+    if status.was_interrupted:
+        return {**said, "state": LOST, "source": "SOURCE_AGENT"}
     if status.stop_code is StopCode.TASK_FAILED_TO_START:
         return {**failed, "reason": "REASON_CONTAINER_LAUNCH_FAILED"}
     if any(reason.startswith("OutOfMemory") for reason in reasons):

@@ -34,10 +34,20 @@ INTERRUPTED = "DockerInterruptedError"
 """Begins the reason of a task that failed to start because its engine went away meanwhile."""
 MACHINE_SHUT_DOWN, MACHINE_RESTARTED = "The machine was shut down", "The machine was restarted"
 """The reasons of tasks that were lost with their machine. Their stop code is TerminationNotice."""
+SYNOD_STOPPED = "Synod was stopped on the machine"
+"""Likewise, of tasks that were stopped together with their agent, as by ``synod down``."""
+VANISHED = "ContainerVanishedError"
+"""Begins the reason of a container that Docker may have stopped, or whose exit code is unknown."""
+UNKNOWN_EXIT = "whose exit code is unknown"
+"""Ends the reason of a task in which a container depended on such a one."""
 
 
 def is_machine_end(code: StopCode | None, reason: str | None) -> bool:
-    return code is StopCode.TERMINATION_NOTICE and reason in (MACHINE_SHUT_DOWN, MACHINE_RESTARTED)
+    return code is StopCode.TERMINATION_NOTICE and reason in (
+        MACHINE_SHUT_DOWN,
+        MACHINE_RESTARTED,
+        SYNOD_STOPPED,
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -335,9 +345,25 @@ class TaskStatus(Record):
 
     @property
     def exit_code(self) -> int | None:
-        """Return the first exit code other than 0, else 0 if there was one, else None."""
+        """Return the first exit code other than 0, else 0 if there was one, else None.
+
+        It is None if the task was interrupted: other containers' codes say nothing of its work then.
+        """
         codes = [c.exit_code for c in self.containers if c.exit_code is not None]
-        return next((code for code in codes if code != 0), 0) if codes else None
+        return next((code for code in codes if code != 0), 0) if codes and not self.was_interrupted else None
+
+    @property
+    def was_interrupted(self) -> bool:
+        """Say whether it ended because a container vanished that was essential, or awaited."""
+        if self.stop_code is StopCode.TASK_FAILED_TO_START:
+            return (self.stopped_reason or "").endswith(UNKNOWN_EXIT)
+        by_itself = self.stop_code in (StopCode.ESSENTIAL_CONTAINER_EXITED, None)
+        return by_itself and (self.stopped_reason or "").startswith(VANISHED)
+
+    @property
+    def has_succeeded(self) -> bool:
+        """Say whether it ended by itself with 0. A task that was stopped has not, whatever its exit code."""
+        return self.stop_code in (StopCode.ESSENTIAL_CONTAINER_EXITED, None) and self.exit_code == 0
 
     def problem(self) -> str | None:
         return next(

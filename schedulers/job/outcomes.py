@@ -13,7 +13,7 @@ from cluster import keys
 from cluster.kinds import NAME
 from cluster.records import ContainerStatus, StopCode, TaskDefinition, TaskStatus
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, RetryRule, Step
-from cluster.records.tasks import INTERRUPTED
+from cluster.records.tasks import INTERRUPTED, SYNOD_STOPPED, VANISHED
 
 LOSSES_MAX = 10
 """A task whose attempts were lost this often fails: it may be what brings machines down."""
@@ -77,6 +77,8 @@ def _essential(status: TaskStatus, definition: TaskDefinition | None) -> list[Co
 
 
 def _outcome(status: TaskStatus, containers: Sequence[ContainerStatus], may_move: bool) -> Outcome:
+    if status.was_interrupted:
+        return Outcome.LOST
     if status.stop_code is StopCode.TASK_FAILED_TO_START:
         was_interrupted = (status.stopped_reason or "").startswith(INTERRUPTED)
         return Outcome.LOST if may_move or status.lost_inputs or was_interrupted else Outcome.FAILED
@@ -84,6 +86,8 @@ def _outcome(status: TaskStatus, containers: Sequence[ContainerStatus], may_move
         if not containers or containers[0].exit_code is None:  # such as after a reboot
             return Outcome.LOST
         main, *others = containers
+        if main.exit_code == 0 and any((it.reason or "").startswith(VANISHED) for it in others):
+            return Outcome.LOST
         is_clean = not any(it.reason or it.exit_code not in (0, *_ENDED_BY_SIGNAL) for it in others)
         return Outcome.SUCCEEDED if main.exit_code == 0 and not main.reason and is_clean else Outcome.FAILED
     return asked(status.stop_code, status.stopped_reason)
@@ -106,12 +110,14 @@ def following(
     failed = [each for each in group if each.outcome in FAILURES]
     if outcomes == {Outcome.SUCCEEDED} or Outcome.CANCELLED in outcomes:
         return []
-    failures, losses = first.failures + bool(failed), first.losses + (Outcome.LOST in outcomes)
+    # However often an operator stops Synod, that says nothing of the task or of its machine.
+    lost = [each for each in group if each.outcome is Outcome.LOST and each.stopped_reason != SYNOD_STOPPED]
+    failures, losses = first.failures + bool(failed), first.losses + bool(lost)
     if failed and (failures >= step.attempts or not all(_is_retried(step, each) for each in failed)):
         return []
     if losses >= LOSSES_MAX or max(each.number for each in group) + 1 >= ATTEMPT_NUMBERS:
         return []
-    blamed = [each.instance for each in group if each.outcome in (*FAILURES, Outcome.LOST)]
+    blamed = [each.instance for each in group if each in failed or each in lost]
     delay_s = min(step.retry_delay_s * 2 ** (failures - 1), max(RETRY_DELAY_S_MAX, step.retry_delay_s))
     was_short = any(each.reason.startswith(OUT_OF_MEMORY) for each in failed)
     more = min(2 * memory, step.max_memory or 0) if was_short else 0

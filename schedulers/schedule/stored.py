@@ -37,7 +37,7 @@ def ended(state: ClusterState, cluster: str, run: ScheduledRun, now: float) -> S
         why = "it was removed from the queue, or the records of its tasks have expired"
         return replace(run, state=RunState.FAILED, ended_at=now, reason=why)
     statuses = [task.status for task in tasks if task.status]
-    bad = next((status for status in statuses if status.exit_code != 0), None)
+    bad = next((status for status in statuses if not status.has_succeeded), None)
     ended_at = max((status.stopped_at or now for status in statuses), default=now)
     if bad is None:
         return replace(run, state=RunState.SUCCEEDED, ended_at=ended_at, reason="")

@@ -188,8 +188,13 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
         warn(_where_next(run["placed"][0]["task"], is_container="image" in params, has_ended=bool(rows)))
     if codes := {failure["code"] for failure in run["failures"]}:
         return UNAVAILABLE if codes & {"UNKNOWN", "UNAVAILABLE"} else REJECTED
-    has_failed = any(row["exit_code"] != 0 or row.get("outcome", "SUCCEEDED") != "SUCCEEDED" for row in rows)
-    return FAILED if has_failed else DONE
+    return DONE if all(map(_has_succeeded, rows)) else FAILED
+
+
+def _has_succeeded(row: dict[str, Any]) -> bool:
+    """A task that was stopped has not, even if it then exited with 0."""
+    has_exited = row["stop_code"] in ("", "EssentialContainerExited")
+    return has_exited and row["exit_code"] == 0 and row.get("outcome", "SUCCEEDED") == "SUCCEEDED"
 
 
 @click.command(epilog=examples("synod ps", "synod ps --all", "synod ps --json | jq -r '.tasks[] | .task'"))

@@ -143,9 +143,17 @@ async def hung_engine(machine, rng):
 async def dead_engine(machine, rng):
     machine.engine.become("down")
     if not machine.engine.has_live_restore:
-        machine.engine.lose_containers(143)
+        machine.engine.lose_containers(rng.choice((0, 143)))  # a program may exit with 0 at SIGTERM
     yield
     machine.engine.become("up")
+
+
+@fault("machines", "agent", "engine")
+async def dead_agent_and_engine(machine, rng):
+    async with KINDS["dead_agent"].harm(machine, rng):
+        await machine.process.ended.wait()
+        async with KINDS["dead_engine"].harm(machine, rng):
+            yield
 
 
 @fault("machines", "disk")

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple
+from unittest.mock import AsyncMock
 
 from agent.decide.volumes import surveyed
 from balancer.slots import arrange
@@ -237,3 +238,8 @@ def a_finished_task_counts_as_lost(patch):
 @bug("unexplained", "--first 1 --work scale --faults power_cut")
 def a_lost_volume_is_called_ok(patch):
     patch.setattr("cluster.storage.volumes.Whereabouts.blocked", lambda _whereabouts: "")
+
+
+@bug("job-stuck", "--first 6 --work long_job --faults dead_agent_and_engine")
+def an_unseen_end_is_a_containers_own(patch):
+    patch.setattr("agent.docker.restarts.Restarts._hidden_cause", AsyncMock(return_value=None))

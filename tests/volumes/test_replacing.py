@@ -54,7 +54,7 @@ async def machine(tmp_path, monkeypatch):
         order = Order(
             journal, b"run", RUN, BackupReport.unpack(written.args[1]) if written else BackupReport()
         )
-        await restoring.Restore(Site(keeper, *[None] * 5), order, AsyncMock(return_value=restic)).do()
+        await restoring.Restore(Site(keeper, *[None] * 6), order, AsyncMock(return_value=restic)).do()
         return order.report
 
     def files():

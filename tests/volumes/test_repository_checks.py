@@ -52,7 +52,7 @@ def test_data_is_read_daily_by_command_and_while_it_is_damaged():
 async def checked(check, last=None, unlock=None):
     """Return what a backup with 300 s left reports, when ``check`` stands in for restic's."""
     order = Order(None, b"", BackupRun(action=Action.BACKUP, plan=PLAN, created_at=DAY, last_check=last))
-    backup = Backup(Site(*[None] * 6), order, None)
+    backup = Backup(Site(*[None] * 7), order, None)
     backup._restic = SimpleNamespace(check=check, count_packs=AsyncMock(return_value=1), unlock=unlock)
     with trio.fail_after(300), suppress(RepositoryDamaged):
         await backup._check(0)

@@ -11,7 +11,7 @@ import trio
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker import DockerRuntime
-from agent.docker.restarts import STOPPED
+from agent.docker.restarts import STOPPED, UNSEEN
 from agent.net import probes
 from agent.task_hooks import STANDALONE
 from cluster.records import HealthCheck, HealthStatus, NetworkMode, PortMapping
@@ -119,4 +119,12 @@ async def test_what_a_stopping_engine_ends_has_no_exit_code(
         assert {(state.exit_code, state.reason) for state in ends} == {(None, STOPPED)}
         assert (await runtime.inspect(own.id, "main")).exit_code == 3
         assert (await here.agent().inspect(quick.id, "main")).reason == STOPPED, "the next agent knows it too"
+        unseen = await at_sigterm(here, runtime, "exit 0")
         nursery.cancel_scope.cancel()
+        with trio.CancelScope(shield=True):  # no agent runs now, and the restart turns live-restore on
+            await trio.to_thread.run_sync(engine.stop)
+            engine.options = tuple(it for it in engine.options if it != "--live-restore=false")
+            await trio.to_thread.run_sync(engine.start)
+            state = await here.agent().inspect(unseen.id, "main")
+            assert (state.exit_code, state.reason) == (None, UNSEEN)
+            assert (await here.agent().inspect(own.id, "main")).exit_code == 3, "an agent saw that end"
