@@ -33,7 +33,10 @@ def test_the_worker_runs_a_flow_as_a_task(tmp_path):
     offline = {"PREFECT_SERVER_ANALYTICS_ENABLED": "false", "DO_NOT_TRACK": "1"}
     shell = Shell(tmp_path, "prefect", PREFECT_API_URL=SERVER, **offline)
     shutil.copy(Path(__file__).with_name("prefect_flow.py"), tmp_path)
-    with shell.running("prefect", "server", "start", "--no-ui", "--host", HOST), shell.cluster("--no-detect"):
+    with (
+        shell.running("prefect", "server", "start", "--no-ui", "--host", HOST),
+        shell.cluster("--no-detect", "--ignore-images"),
+    ):
         until_found("health")
         with shell.running(
             "prefect", "worker", "start", "--pool", "ecs", "--type", "ecs", "--install-policy", "never"

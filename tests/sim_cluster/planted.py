@@ -240,6 +240,6 @@ def a_lost_volume_is_called_ok(patch):
     patch.setattr("cluster.storage.volumes.Whereabouts.blocked", lambda _whereabouts: "")
 
 
-@bug("job-stuck", "--first 6 --work long_job --faults dead_agent_and_engine")
+@bug("job-stuck", "--first 7 --work long_job --faults dead_agent_and_engine")
 def an_unseen_end_is_a_containers_own(patch):
     patch.setattr("agent.docker.restarts.Restarts._hidden_cause", AsyncMock(return_value=None))
