@@ -113,7 +113,8 @@ class Kv:
         self, request: Operation, action: Action, before: View, revision: int, *, is_scan: bool = False
     ) -> Any:
         def build() -> Steps[tuple[Any, int]]:
-            response, budget = _RESPONSES[type(request)](), Budget(self._bytes_max)
+            response = _RESPONSES[type(request)]()
+            budget = Budget(self._bytes_max, is_shared=isinstance(request, pb.TxnRequest))
             long = LongRange(response) if is_scan and isinstance(request, pb.RangeRequest) else None
             yield from Results(before, self._counts, budget).write(action, response, long)
             self._backend.sign(response.header, revision)

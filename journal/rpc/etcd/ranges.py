@@ -39,14 +39,15 @@ _SORT_KEYS: Final[Sequence[Callable[[Row], Any]]] = (
 class Budget:
     """The bytes of one response, which the operations of a transaction share."""
 
-    def __init__(self, bytes_max: int) -> None:
+    def __init__(self, bytes_max: int, *, is_shared: bool = False) -> None:
         self.used = 0
         self._bytes_max = bytes_max
+        self._page_bytes_max = bytes_max // 2 if is_shared else bytes_max
 
     @property
     def page_bytes(self) -> int:
-        """The room for a Range with a limit. It leaves half of the response to the operations after it."""
-        return self._bytes_max // 2 - self.used
+        """The room for a Range with a limit. In a transaction, it leaves half to the later operations."""
+        return self._page_bytes_max - self.used
 
     def spend(self, size: int) -> None:
         self.check(size)

@@ -319,7 +319,7 @@ def test_a_response_that_is_too_large_says_whether_anything_was_written(node):
 def test_page_that_is_too_large_comes_back_shorter_with_the_full_count(node):
     node.offer(*(Put(b"etcd/%d" % number, bytes(1_000)) for number in range(9)))
     page = node.etcd(pb.RangeRequest(**EVERYTHING, limit=10_000))
-    assert ([kv.key for kv in page.kvs], page.more, page.count) == ([b"0", b"1"], True, 9)
+    assert ([kv.key for kv in page.kvs], page.more, page.count) == ([b"0", b"1", b"2", b"3"], True, 9)
     assert len(node.etcd.items(b"5")) == 4, "a list without a limit may take the whole response"
 
 

@@ -27,6 +27,8 @@ SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
 class Store:
     """A key space with one node's counts. ``work`` is the number of keys that have been read."""
 
+    is_txn = False
+
     def __init__(self, monkeypatch, keys_count=0):
         self.world, self.counts, self.work = World(), Counts(), 0
         self.space = self.world.space
@@ -51,7 +53,9 @@ class Store:
         self.world.offer(Offer(mutations))
 
     def steps(self, request, response, *before, bytes_max=2**26):
-        results = Results(View(self.space, self.space.revision), self.counts, Budget(bytes_max))
+        results = Results(
+            View(self.space, self.space.revision), self.counts, Budget(bytes_max, is_shared=self.is_txn)
+        )
         yield from results.write(Branch(True, list(before)), pb.TxnResponse())
         yield from results.write(request, response)
 
@@ -166,7 +170,7 @@ def test_random_ranges_between_random_writes_equal_a_plain_model(monkeypatch, se
         state = states[fields["revision"]] if fields["revision"] else applied(states[-1], len(states), own)
         bytes_max = rng.choice((500, 2_000, 2**20)) if fields["limit"] else 2**20
         response = store.range(*map(action, own), bytes_max=bytes_max, **fields)
-        model = expected(state, pb.RangeRequest(**fields), bytes_max // 2)
+        model = expected(state, pb.RangeRequest(**fields), bytes_max)
         assert (list(response.kvs), response.count, response.more) == model, fields
 
 
@@ -286,6 +290,7 @@ def test_large_range_is_read_sorted_and_filled_in_short_steps(monkeypatch, field
 
 def test_pages_in_one_transaction_each_get_a_key_until_the_response_is_full(monkeypatch):
     store = Store(monkeypatch)
+    store.is_txn = True
     store.write(*(Put(b"etcd/%d" % number, bytes(1_000)) for number in range(9)))
     page = pb.RangeRequest(key=b"\0", range_end=b"\0", limit=100)
     assert [len(store.range(*[page] * before, limit=100, bytes_max=5_000).kvs) for before in range(3)] == [
