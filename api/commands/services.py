@@ -80,7 +80,7 @@ async def update_service(
     """Call ECS's UpdateService with ``changes``. Returns as ``outcome``."""
     await permitted_service(session, cluster, name, "UpdateService")
     await session.call("ecs", "UpdateService", {**changes, "cluster": cluster, "service": name})
-    return await outcome(session, cluster, name, wait, quiet)
+    return await outcome(session, cluster, name, wait, quiet, fail_fast="desiredCount" in changes)
 
 
 async def roll_back_service(
@@ -173,9 +173,9 @@ async def outcome(
 ) -> Json:
     """Return the ``service`` after a change; with ``wait``, once it is rolled out or has a ``failure``.
 
-    A failure is what only somebody's change can mend: scripts of release 0.2.0 rely on that. With
-    ``fail_fast``, tasks that keep failing are one too, and added tasks must pass their health checks;
-    such a failure comes with ``advice.advise``'s fields.
+    It is rolled out when all its tasks have passed their health checks. A failure is what only somebody's
+    change can mend. With ``fail_fast``, tasks that keep failing are one too; such a failure comes with
+    ``advice.advise``'s fields.
     """
     await session.warn_no_scheduler()
     state = (await session.feed()).state
@@ -210,7 +210,7 @@ async def _settled(
     def is_done(state: ClusterState, view: ServiceView) -> bool:
         if fail_fast and awaits_person(view):
             return True
-        return _is_rolled_out(state, view, deployment) and not (fail_fast and _is_being_checked(state, view))
+        return _is_rolled_out(state, view, deployment) and not _is_being_checked(state, view)
 
     def is_settled(state: ClusterState) -> bool:
         now = state.service(cluster, name)

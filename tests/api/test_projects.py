@@ -509,15 +509,33 @@ async def test_the_second_releases_waits_outlast_failures(tmp_path, autojump_clo
         assert "health checks" in progress_lines(it.shared.state, CLUSTER, ["shop-web"])[0]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(lambda: wait("WaitDeployment", **deployment))
-            nursery.start_soon(lambda: wait("UpdateService", changes={"desiredCount": 1}, wait=True))
             nursery.start_soon(lambda: wait("RollBackService", to="shop-web:1", wait=True))
             await trio.sleep(1)
             await judge(HealthStatus.UNHEALTHY)
             await judge(HealthStatus.HEALTHY)
-        assert failures == [""] * 3
+        assert failures == [""] * 2
 
-        await wait("UpdateService", changes={"desiredCount": 2}, wait=True)  # the added task need only run
-        assert failures == [""] * 4
+
+@pytest.mark.parametrize("health", [HealthStatus.HEALTHY, HealthStatus.UNHEALTHY])
+async def test_scaling_waits_for_the_added_tasks_health(tmp_path, autojump_clock, monkeypatch, health):
+    monkeypatch.setattr("tests.support.api.tenants.STREAM_S", 100)
+    async with site(tmp_path) as project:
+        await project.apply(member("web", healthCheck={"command": ["CMD", "true"]}))
+        [first], failures = project.running(), []
+        project.runtimes[first.instance].set_health(first.id, "web", HealthStatus.HEALTHY)
+        await trio.sleep(SETTLED_S)
+
+        async def scale():
+            params = {"name": "shop-web", "changes": {"desiredCount": 2}, "wait": True}
+            failures.append((await project.command("admin", "UpdateService", **params))["failure"])
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(scale)
+            await trio.sleep(SETTLED_S)
+            [added] = [task for task in project.running() if task.id != first.id]
+            assert not failures
+            project.runtimes[added.instance].set_health(added.id, "web", health)
+        assert ("health checks" in failures[0]) is (health is HealthStatus.UNHEALTHY)
 
 
 def labelled(name):
