@@ -163,8 +163,9 @@ def _options() -> Iterator[str]:
     )
     yield (
         "An option that is followed by … can be repeated, and lists with commas (`--members`, `--roles`,"
-        " `--runtime`) are joined. Of `--endpoints`, of any other option, and of one NAME in `NAME=VALUE`,"
-        " only the last counts, with a warning. Quotas and `--provider` refuse the same NAME twice.\n"
+        " `--runtime`) are joined. Two different values for any other option, or for one NAME in"
+        " `NAME=VALUE`, are a usage error. So is an empty value, as from an unset variable, unless it clears"
+        " a setting.\n"
     )
     yield "`synod COMMAND --help` has examples.\n"
     yield "### Shared options\n"

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from synod.cli.common import Target, once, print_from, target_options
-from synod.cli.failures import DONE, FAILED, misuse, validating
+from journal.errors import JournalError
+from synod.cli.common import Target, once, print_from, target_options, with_journal
+from synod.cli.failures import DONE, FAILED, CommandFailed, misuse, validating
 from synod.cli.lease_ids import lease_json
 from synod.cli.options import LeaseId, examples, key_bytes, option
 from synod.cli.output import Listing, emit, emit_bytes, emit_json, emit_value, table, warn
@@ -93,18 +94,43 @@ def put(
 @target_options
 @click.argument("key", type=key_bytes)
 @option("--prefix", is_flag=True, help="Delete all keys that begin with KEY, if there are at most 10,000.")
+@option("--force", is_flag=True, help="Delete even Synod's own records, such as those under cluster/.")
 @expect_option
 @label_option
-def delete(target: Target, key: bytes, prefix: bool, expect: int | None, label: str) -> None:
+def delete(target: Target, key: bytes, prefix: bool, force: bool, expect: int | None, label: str) -> None:
     """Delete a key.
 
-    Prints the revision. Deleting a missing key is not an error.
+    Prints the revision, and with --prefix how many keys were deleted. Deleting a missing key is not an error.
+    Exit code 2, without --force, if KEY or the prefix overlaps Synod's own records.
     """
-    from journal.offers import Delete, DeleteRange, prefix_range
+    from journal.offers import Delete, DeleteRange, Offer, prefix_range
+    from synod.cli.reserved import refuse_own_records
 
     if prefix and expect is not None:
         raise click.UsageError("--expect applies to one key: it cannot be combined with --prefix.")
-    _offer_one(target, DeleteRange(*prefix_range(key)) if prefix else Delete(key), expect, label)
+    start, end = prefix_range(key) if prefix else (key, key + b"\0")
+    if not force:
+        refuse_own_records(start, end)
+    if not prefix:
+        _offer_one(target, Delete(key), expect, label)
+        return
+    revision = submit(target, Offer((DeleteRange(start, end),), label=label))
+    count = _count_keys(target, start, end, at=revision - 1)
+    emit(target.as_json, {"revision": revision, "deleted": count}, f"revision {revision}")
+    if count is not None and not target.as_json:
+        warn(f"deleted {count:,} key{'s' * (count != 1)}")
+
+
+def _count_keys(target: Target, start: bytes, end: bytes, at: int) -> int | None:
+    """Return the number of keys in a range at a revision; None if that revision cannot be read."""
+
+    async def count(journal: Journal) -> int:
+        return sum([len(page.items) async for page in journal.scan_pages(start, end, at=at)])
+
+    try:
+        return with_journal(target, count, forever=True)
+    except JournalError, CommandFailed:
+        return None
 
 
 @click.command(

@@ -13,7 +13,7 @@ from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.connection import NotTrusted
 from journal.errors import InvalidRequest, JournalError, PermissionDenied, SpaceFull, Unavailable
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX
-from journal.offers import Delete, Offer, Put, Reason, Rejected, Verdict
+from journal.offers import Delete, DeleteRange, Offer, Put, Reason, Rejected, Verdict
 from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import (
     DONE,
@@ -27,8 +27,9 @@ from synod.cli.failures import (
     validating,
 )
 from synod.cli.offer_json import parse_offers
-from synod.cli.options import examples
+from synod.cli.options import examples, option
 from synod.cli.output import json_list
+from synod.cli.reserved import refuse_own_records
 from synod.cli.values import to_json
 
 TOGETHER_MAX = 1_000
@@ -61,7 +62,8 @@ TOGETHER_MAX = 1_000
 )
 @target_options
 @click.argument("file", type=click.Path(allow_dash=True, dir_okay=False), default="-")
-def offer(target: Target, file: str) -> int:
+@option("--force", is_flag=True, help="Allow a delete_range that overlaps Synod's own records.")
+def offer(target: Target, file: str, force: bool) -> int:
     """Submit transactions (offers) from JSON.
 
     FILE "-", the default, is standard input. Exit code 2 if any is rejected; its receipt names the failed
@@ -70,6 +72,9 @@ def offer(target: Target, file: str) -> int:
     data, source = read_input(file)
     with validating(hint="See `synod offer --help` for the format."):
         offers = parse_offers(decode(data, source), source)
+    for mutation in (mutation for each in offers for mutation in each.mutations):
+        if isinstance(mutation, DeleteRange) and not force:
+            refuse_own_records(mutation.start, mutation.end)
     return with_journal(target, lambda journal: _submit_all(journal, offers, target.as_json), forever=True)
 
 

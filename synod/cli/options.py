@@ -22,7 +22,6 @@ from journal.security.access import IDENTITY_VARIABLE, TLS_CHOICES, TLS_VARIABLE
 from journal.util import endpoints
 from journal.util.text import printable
 from journal.util.transports import TRANSPORT_VARIABLE, TRANSPORTS
-from synod.cli.output import warn
 lazy from synod import units
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -33,12 +32,19 @@ FILE = click.Path(path_type=Path, dir_okay=False)
 PORT = click.IntRange(1, 65_535)
 NODE = click.IntRange(1, 2**32 - 1)
 YEAR_S = 365 * 86_400
+MAY_BE_EMPTY = {
+    *("--args", "--entrypoint", "--before", "--drain-cmd", "--idle-cmd", "--health-cmd", "--dump", "--load"),
+    *("--cgroup-parent", "--http-listen", "--direct-listen", "--directory", "--contact"),
+    *("--label", "--description", "--reason", "--start", "--end"),
+}
+"""The options for which an empty value means "none". For others, it is likely an unset shell variable."""
 
 
 class Option(click.Option):
-    """Click keeps only the last value of an option that is not ``multiple``. This one warns of that.
+    """Click keeps only the last value of an option that is not ``multiple``. This one drops no value.
 
-    If it ``is_list``, with commas, the lists are joined instead.
+    It refuses two different values, but joins lists with commas if it ``is_list``. It also refuses an empty
+    value, which would silently stand for the default.
     """
 
     def __init__(self, *names: Any, is_list: bool = False, **settings: Any) -> None:
@@ -51,6 +57,13 @@ class Option(click.Option):
         for names, const in ((self.opts, True), (self.secondary_opts, False)):
             parser.add_option(self, names, self.name, action, self.nargs, const)
 
+    def check(self, values: list[Any]) -> None:
+        """Raise ``click.UsageError`` unless each of the parser's values can take effect."""
+        if "" in values and MAY_BE_EMPTY.isdisjoint(self.opts):
+            raise click.BadParameter("it cannot be empty", param=self)
+        if len(set(values)) > 1 and not (self.multiple or self.is_list):
+            raise _repeated("/".join(self.opts + self.secondary_opts))
+
     def merged(self, values: list[Any]) -> Any:
         """Return what counts of the parser's values."""
         if self.is_list and len(values) > 1:
@@ -60,15 +73,14 @@ class Option(click.Option):
     def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> Any:
         if not (values := opts.get(self.name)):
             return super().consume_value(ctx, opts)
-        if len(set(values) if self.is_flag else values) > 1 and not (self.multiple or self.is_list):
-            _warn_repeated("/".join(self.opts + self.secondary_opts))
+        if not ctx.resilient_parsing:  # as when a shell completes the line
+            self.check(values)
         return super().consume_value(ctx, {self.name: self.merged(values)})
 
 
-def _warn_repeated(name: str) -> None:
-    """It names no value, which may be a secret."""
-    if not click.get_current_context().resilient_parsing:  # as when a shell completes the line
-        warn(f"warning: {printable(name)} is given more than once; only the last counts")
+def _repeated(name: str) -> click.UsageError:
+    """Return the error for two values of one name. It shows neither, since they may be secrets."""
+    return click.UsageError(f"{printable(name)} is given more than once, with different values")
 
 
 def option(*names: str, **settings: Any) -> Decorator:
@@ -265,9 +277,8 @@ def parse_pairs(given: Iterable[str]) -> dict[str, str]:
         name, equals, value = text.partition("=")
         if not (name and equals):
             raise click.BadParameter(f"{text!r} is not NAME=VALUE")
-        if name in pairs:
-            _warn_repeated(name)
-        pairs[name] = value
+        if pairs.setdefault(name, value) != value:
+            raise _repeated(name)
     return pairs
 
 
@@ -313,7 +324,7 @@ def address_option(*names: str, help: str) -> Decorator:
 def endpoints_option(note: str = "", *, required: bool = False) -> Decorator:
     return option(
         "--endpoints",
-        type=parse_endpoints,  # not joined: scripts append it to aim a command at another cluster
+        type=parse_endpoints,  # not joined: two lists may be of two clusters
         required=required,
         envvar="SYNOD_ENDPOINTS",
         metavar="HOST:PORT,…",

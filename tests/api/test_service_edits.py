@@ -133,7 +133,7 @@ def test_a_volume_goes_with_its_last_mount_and_keeps_its_settings_until_then():
 @pytest.mark.parametrize(
     ("words", "why"),
     [
-        (["--image", ""], "--image: expected"),
+        (["--image", ""], "cannot be empty"),
         (["--image", "nginx latest"], "--image: expected"),
         (["--image", "https://r.example/a"], "--image: expected"),
         (["-v", "here/there:/data"], "--volume: expected NAME:/PATH"),

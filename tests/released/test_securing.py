@@ -11,6 +11,7 @@ import pytest
 
 from journal import sync
 from synod.local import LocalCluster
+from synod.local.commands import overridden
 from tests.journal.security.load import Load
 from tests.released.conftest import READY_S, Released, records
 from tests.support.members import synod
@@ -32,7 +33,7 @@ class Restarted(Mixed):
     def restart(self, node: int, words: list[str]) -> None:
         self.kill_node(node, signal.SIGTERM)
         self.old.discard(f"node-{node}")
-        self.told[f"node-{node}"] = [*words, "--dir", str(self.node_folder(node))]
+        self.told[f"node-{node}"] = overridden(words, ["--dir", str(self.node_folder(node))])
         self.start_node(node)
 
 
@@ -81,7 +82,7 @@ def test_plain_nodes_come_to_require_tls_one_by_one_under_load(released: Release
         cluster.start_agent(1)
         with Load(b"named/", cluster.endpoints, identity=told["operator"]) as named:
             for node, words in zip(cluster.nodes, starts, strict=True):
-                cluster.restart(node, [*words, "--tls", "require", "--roles", "enforce"])
+                cluster.restart(node, overridden(words, ["--tls", "require", "--roles", "enforce"]))
                 ready = synod_alone(*status, "--json")
                 assert ready.code == 0, ready
                 assert ready.json["nodes"][node - 1]["tls"] == "require"

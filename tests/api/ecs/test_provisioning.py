@@ -39,4 +39,4 @@ def test_a_provisioning_task_runs_once_its_pool_has_an_instance(served, ecs, oth
         other.get_waiter("tasks_running").wait(**where, tasks=[second], **QUICKLY)
         assert other.describe_tasks(**where, tasks=[second])["tasks"][0]["capacityProviderName"] == "grows"
     finally:
-        assert not synod("del", "provider/grows/test").returncode
+        assert not synod("del", "--force", "provider/grows/test").returncode

@@ -203,7 +203,7 @@ def test_an_undecodable_record_is_neither_deleted_nor_overwritten(served: Served
         with pytest.raises(ClientError, match=f"{key} is invalid"):
             call(logGroupName="garbled", **more)
     assert logs.describe_log_streams(logGroupName="garbled")["logStreams"] == []
-    synod("del", key)
+    synod("del", "--force", key)
     logs.create_log_group(logGroupName="garbled")
 
 

@@ -120,7 +120,7 @@ def test_an_application_that_uses_only_etcds_api_can_be_revoked_by_name(site, sy
     ("words", "why"),
     [
         (["app"], "needs 1 to 16 prefixes"),
-        (["app", "--prefix="], "must have 1 to 128 bytes"),
+        (["app", "--prefix="], "cannot be empty"),
         (["app", "--prefix=shop/", "--prefix=clu"], "overlaps cluster/"),
         (["app", "--prefix=etcd/shop/"], "all keys of etcd's API"),
         (["operator", "--prefix=shop/"], "are for the role app"),

@@ -27,6 +27,27 @@ def revision(text: str) -> int:
     return int(number)
 
 
+@pytest.mark.parametrize(
+    "words", [["c", "--prefix"], ["", "--prefix"], ["cluster/x", "--prefix"], ["cluster/x"]]
+)
+def test_del_keeps_synods_records_unless_forced(synod, words):
+    synod("put", "cluster/x", "kept")
+    refused = synod("del", *words)
+    assert refused.code == 2 and "--force" in refused.err
+    assert synod("get", "cluster/x").out == "kept"
+    assert synod("del", "cluster/x", "--prefix", "--force", "--json").json["deleted"] == 1
+
+
+def test_offer_deletes_no_range_of_synods_records_unless_forced(synod, tmp_path):
+    synod("put", "cluster/x", "kept")
+    file = tmp_path / "offer.json"
+    file.write_text(json.dumps({"mutations": [{"delete_range": ["cluster/x", "cluster/y"]}]}))
+    assert synod("offer", str(file)).code == 2
+    assert synod("get", "cluster/x").out == "kept"
+    assert synod("offer", str(file), "--force").code == 0
+    assert synod("get", "cluster/x").code == 1
+
+
 def test_put_get_del(synod: Synod) -> None:
     first = revision(synod("put", "a/greeting", "hello").out)
     second = revision(synod("put", "a/greeting", "hi", "--label", "polite").out)
@@ -74,7 +95,8 @@ def test_scan(synod: Synod) -> None:
     assert synod("scan", "d/", "--keys", "--limit", "2").out == "d/0\nd/1\n"
     assert synod("scan", "--start", "d/1", "--end", "d/3", "--keys").out == "d/1\nd/2\n"
     before = str(whole["revision"])
-    assert synod("del", "d/", "--prefix").code == 0
+    deleted = synod("del", "d/", "--prefix")
+    assert (deleted.code, deleted.err) == (0, "synod: deleted 5 keys\n")
     assert synod("scan", "d/", "--keys").out == ""
     assert synod("scan", "d/", "--keys", "--at", before).out.count("\n") == 5
 

@@ -157,7 +157,7 @@ def test_an_agent_whose_instance_was_removed_by_the_api_is_not_in_the_way(
     ecs(fleet, "DeregisterContainerInstance", containerInstance=str(fleet.instance_of(number)), force=True)
     until(lambda: fleet.running().get(f"agent-{number}") != agent)
     if is_erased:  # as the API's sweep does an hour later
-        assert synod("del", f"cluster/default/instance/{fleet.instance_of(number)}").code == 0
+        assert synod("del", "--force", f"cluster/default/instance/{fleet.instance_of(number)}").code == 0
     up = synod("up", "--detach", "--agents", str(len(before)), "--timeout", "60")
     assert up.code == 0, up
     assert f"agent-{number} is not started: its instance was removed" in up.err

@@ -1,4 +1,4 @@
-"""An option that is given twice takes effect twice, or warns that only the last counts."""
+"""An option that is given twice takes effect twice, or is refused. So is an empty value."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ from journal import sync
 from synod.cli import client
 from synod.cli.app import run
 from synod.cli.options import Option
-from synod.cli.service_options import routes_of
 from synod.jobs.file import read_job
 from synod.local.commands import agent_words, node_words, program_words
 from synod.local.state import AgentPlan, NodePlan, State
@@ -55,34 +54,53 @@ def test_no_option_drops_a_value_silently(capsys):
         count = 0 if option.is_flag else option.nargs
         once = [last, *["secret-b"] * count]
         twice = [first, *["secret-a"] * count, *once]
-        alone = consumed(option, once)
+        alone = consumed(option, [*once])
         consumed(option, [*twice], resilient_parsing=True)
         assert capsys.readouterr() == ("", "")
 
-        value, (out, err) = consumed(option, twice), capsys.readouterr()
         if option.multiple or option.is_list:
-            assert value in (["secret-a", "secret-b"], "secret-a,secret-b") and not err, (path, first)
+            assert consumed(option, twice) in (["secret-a", "secret-b"], "secret-a,secret-b"), (path, first)
         elif option.is_flag and not option.secondary_opts:
-            assert value is True and not err, (path, first)
+            assert consumed(option, twice) is True, (path, first)
         else:
-            assert value == alone and first in err and "only the last counts" in err, (path, first)
-        assert not out and "secret-" not in err
+            assert consumed(option, [*once, *once]) == alone, (path, first)
+            with pytest.raises(click.UsageError, match=f"{first}.* more than once") as refusal:
+                consumed(option, twice)
+            assert "secret-" not in refusal.value.message
 
 
-def test_one_name_with_two_values_warns(capsys):
-    assert parsed("run x -e A=1 -e B=2 -e A=3")["environment"] == {"A": "3", "B": "2"}
-    assert capsys.readouterr().err == "synod: warning: A is given more than once; only the last counts\n"
+@pytest.mark.parametrize(
+    "line",
+    [
+        "run rm --image",
+        "run x --team",
+        "expose web --port 443 --certificate",
+        "expose web --port 80 --host",
+        "copy-etcd a:1 --prefix",
+        "secret put db --value",
+        "get key --identity",
+    ],
+)
+def test_unset_variable_does_not_stand_for_the_default(line, capsys):
+    assert run([*line.split(), "", "--endpoints", "127.0.0.1:1"]) == 64
+    assert f"'{line.split()[-1]}': it cannot be empty" in capsys.readouterr().err
+
+
+def test_one_name_with_two_values_is_refused():
+    assert parsed("run x -e A=1 -e B=2 -e A=1")["environment"] == {"A": "1", "B": "2"}
+    with pytest.raises(click.UsageError, match="A is given more than once"):
+        parsed("run x -e A=1 -e B=2 -e A=3")
 
 
 def test_a_unit_has_each_option_once(synod):
-    lists = "--endpoints a:1 --endpoints b:1,a:1 --runtime docker --runtime process"
-    done = synod(*f"systemd agent --dir /a --dir /b {lists}".split())
+    lists = "--endpoints b:1,a:1 --runtime docker --runtime process"
+    done = synod(*f"systemd agent --dir /b --dir /b {lists}".split())
     for words in ("--endpoints b:1,a:1 ", "--runtime docker,process ", "--dir /b "):
         assert words in done.out and done.out.count(words.split()[0]) == 1
-    assert done.err.count("only the last counts") == 2
+    assert synod(*f"systemd agent --dir /a --dir /b {lists}".split()).code == 64
 
 
-def test_the_lines_that_synod_builds_do_not_warn(capsys):
+def test_the_lines_that_synod_builds_repeat_no_option(capsys):
     node, agent, folder = NodePlan(1, "a:1"), AgentPlan(1, attributes={"a": "1"}), Path("/none")
     more = ["--http-listen=b:2"]
     own = ["--cpu", "7", "--endpoints", "b:1", "--attributes", "b=2"]
@@ -228,8 +246,3 @@ async def test_logs_of_two_containers_need_the_permission_for_each(tmp_path, aut
         viewer = Viewer(Mock(), EcsArns("us-east-1", "1"), "default")
         _, *needs = viewer.to_read_task_logs(shared.state, task, both)
         assert needs == [viewer.to_read_logs("a"), viewer.to_read_logs("c")]
-
-
-def test_an_empty_certificate_is_warned_of(capsys):
-    routes_of({"host": (), "path": (), "certificate": ("",)})
-    assert "not encrypted" in capsys.readouterr().err

@@ -52,7 +52,7 @@ class Site:
         return ("--endpoints", self.first, "--identity", str(self.operator), "--timeout", "60")
 
     def start(self, name: str, words: list[str], *more: str) -> None:
-        words = [*words, *more, "--dir", str(self.home / name)]
+        words = overridden(words, [*more, "--dir", str(self.home / name)])
         with (self.home / f"{name}.log").open("wb") as log:
             command = [sys.executable, "-m", "synod", *words]
             self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
@@ -125,7 +125,8 @@ def test_identities_that_were_signed_on_a_disk_are_listed(synod: Synod, site: Si
     assert "--unlisted" in synod("revoke", "reader/ann", *site.admin).err
     until(
         lambda: (
-            synod("scan", *site.admin, "--identity", ann).code == 0 and "reader/ann" in states(synod, site)
+            synod("scan", *overridden(site.admin, ["--identity", ann])).code == 0
+            and "reader/ann" in states(synod, site)
         )
     )
     assert Credentials(ann).life == life
@@ -136,7 +137,7 @@ def test_identities_that_were_signed_on_a_disk_are_listed(synod: Synod, site: Si
 def test_the_first_operator_of_an_earlier_release_is_listed_when_its_node_starts(
     synod: Synod, site: Site
 ) -> None:
-    assert synod("del", issued_key("operator/admin").decode(), *site.admin).code == 0
+    assert synod("del", "--force", issued_key("operator/admin").decode(), *site.admin).code == 0
     site.processes["node-1"].terminate()
     site.processes["node-1"].wait(60)
     site.start("node-1", [word for word in site.units["node 1"] if word != "--create"], *FAST)

@@ -547,7 +547,7 @@ def test_an_invalid_task_definition_keeps_its_number(people):
     assert people.operator("put", "taskdef/default-junk/1", "garbage").code == 0
     ran = people.member("run", "--family", "default-junk", "--wait", "--", "true")
     assert ran.code == 0 and "default-junk:2" in ran.out, ran
-    assert people.operator("del", "taskdef/default-junk/1").code == 0
+    assert people.operator("del", "--force", "taskdef/default-junk/1").code == 0
 
 
 @pytest.mark.parametrize("sent", [b"", b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"])

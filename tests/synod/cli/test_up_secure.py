@@ -320,7 +320,7 @@ def test_a_restored_cluster_is_secure_and_opens_what_was_sealed(
     file, at = str(tmp_path / "backup"), f"127.0.0.1:{free_ports(1)[0]}"
     assert synod("put", revoked_key("node/1").decode(), pack_revoked(1).decode()).code == 0  # an old one
     assert synod("snapshot", "save", file).code == 0
-    assert synod("del", revoked_key("node/1").decode()).code == 0
+    assert synod("del", "--force", revoked_key("node/1").decode()).code == 0
     assert b"PRIVATE KEY" not in Path(file).read_bytes()
     restore = ("snapshot", "restore", file, "--dir", str(tmp_path / "new"), "--members", f"1={at}")
     assert "holds no CA key" in synod(*restore, "--keys", str(secure.identity())).err
