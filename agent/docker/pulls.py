@@ -125,7 +125,8 @@ class Pulls:
         )
         self._waiting[local.id] += 1
         try:
-            image = await self._provide(_Wanted(local, container, self.behaviour, note, show), held)
+            behaviour = Pull.ALWAYS if container.always_pulls else self.behaviour
+            image = await self._provide(_Wanted(local, container, behaviour, note, show), held)
             return await self._lasting_name(image, held)
         finally:
             self._waiting -= Counter([local.id])

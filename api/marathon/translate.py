@@ -65,6 +65,7 @@ def definition_of(spec: Json, revision: int, version: int, path: str = "") -> Ta
         ],
         **_ports_and_check(spec, is_docker=bool(docker)),
         "dockerLabels": spec["labels"],
+        **({"alwaysPulls": True, "versionConsistency": "disabled"} if docker.get("forcePullImage") else {}),
     }
     downloads = [
         {name: it[name] for name in ("uri", "extract", "executable")} | {"outputFile": it.get("destPath")}
@@ -234,7 +235,11 @@ def _network_of(definition: TaskDefinition, known: Json) -> Json:
         numbers = {"containerPort": mapping.container_port, "hostPort": mapping.host_port}
         numbers = {"port": service_port} if mode == HOST else {**numbers, "servicePort": service_port}
         ports.append({"protocol": mapping.protocol.value, "labels": old.get("labels", {}), **numbers})
-    docker = {"image": main.image, "privileged": bool(main.privileged), "forcePullImage": False}
+    docker = {
+        "image": main.image,
+        "privileged": bool(main.privileged),
+        "forcePullImage": bool(main.always_pulls),
+    }
     container: dict[str, Any] = {"type": "DOCKER", "volumes": [], "docker": {**docker, "parameters": []}}
     spec: Json = {"networks": [{"mode": mode}], "requirePorts": False}
     (spec if mode == HOST else container)["portDefinitions" if mode == HOST else "portMappings"] = ports

@@ -48,12 +48,14 @@ def container_of(info: Message, claim: Claim) -> Container:
     )
     distinct = tuple({volume.name: volume for volume, _ in volumes}.values())
     if not is_docker:
-        return Container(main, distinct)
+        is_cached = info.part("mesos").part("image").flag("cached", True)
+        return Container(replace(main, always_pulls=not is_cached or None), distinct)
     mode = NetworkMode(docker.choice("network", _NETWORKS, "HOST").lower())
     if mode is not NetworkMode.BRIDGE:
         docker.refuse("port_mappings", why="needs the network BRIDGE")
     mappings = tuple(_mapping(each, claim) for each in docker.parts("port_mappings"))
     main = replace(main, privileged=docker.flag("privileged") or None, port_mappings=mappings)
+    main = replace(main, always_pulls=docker.flag("force_pull_image") or None)
     for parameter in docker.parts("parameters"):
         main = _with_parameter(main, parameter)
     return Container(main, distinct, mode, is_docker=True)

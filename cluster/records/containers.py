@@ -249,6 +249,8 @@ class ContainerDefinition(Record):
     disable_networking: bool | None = None
     user: str = ""
     privileged: bool | None = None
+    always_pulls: bool | None = None
+    """Not ECS's. It starts only after a pull that succeeded, whatever the agent's ``--pull``."""
     readonly_root_filesystem: bool | None = None
     docker_security_options: tuple[str, ...] = ()
     interactive: bool | None = None

@@ -458,6 +458,17 @@ PULLS = [
 ]
 
 
+async def test_a_container_that_always_pulls_takes_no_cached_image(
+    docker: Dockerd, images: Registry, tmp_path: Path
+) -> None:
+    async with unbridged(docker, tmp_path) as here:
+        image = images.image("forced")
+        await here.api.pull(image.removesuffix(":1"), "1")
+        images.pulls = 0
+        await started(here.agent(Pull.PREFER_CACHED), here.task("true", image=image, always_pulls=True))
+        assert images.pulls == 1
+
+
 @pytest.mark.parametrize(("pull", "is_there", "is_up", "runs", "pulls"), PULLS)
 async def test_when_an_image_is_pulled(
     docker: Dockerd,

@@ -77,6 +77,7 @@ def test_a_docker_task():
     assert (main.cpu, main.memory, main.stop_timeout, main.working_directory) == (102, 32, 8, "/w")
     assert {each.name: each.value for each in main.environment} == {"A": "1", "C": "d"}
     assert (main.health_check.command, main.health_check.interval) == (("HTTP", "80", "/up"), 1)
+    assert main.always_pulls
     assert main.linux_parameters.shared_memory_size == 1024 and main.readonly_root_filesystem
     mounts = [(each.source_volume, each.container_path, each.read_only) for each in main.mount_points]
     assert mounts == [("volume-0", "/data", True), ("pg", "/mnt/mesos/sandbox/db", False)]
