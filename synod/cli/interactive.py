@@ -43,6 +43,8 @@ def sit_at_task(target: AnyTarget, cluster: str, task: str, has_terminal: bool) 
     for row in rows:
         if row["stop_code"] == "TaskFailedToStart" or code is None:
             raise CommandFailed(row["reason"])
+        if code == 0 and (row["stop_code"] != "EssentialContainerExited" or row["exit_code"] is None):
+            raise CommandFailed(row["reason"])  # it was stopped, and only then exited with 0
         if "OutOfMemory" in row["reason"]:
             warn(row["reason"])
     return 1 if code is None else code

@@ -87,7 +87,7 @@ def machine_units(program: str, options: Sequence[str], folder: MachineFolder) -
 
 def _shutdown_unit(agent: Mapping[str, Any]) -> Iterator[str]:
     """Yield the lines of the unit that stands in for an agent which is down when its machine shuts down."""
-    engine = [str(DOCKER_SOCKET)] if "docker" in agent.get("--runtime", "") else []
+    engine = [str(DOCKER_SOCKET)] if "docker" in agent.get("--runtime", "docker") else []
     command = [sys.executable, "-P", "-m", shutdown.__name__, agent["--dir"], *engine]
     yield from (
         "[Unit]",
@@ -184,7 +184,9 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
     if first:
         yield f"# First start:  echo START={first} | sudo tee /run/{name}.start"
     yield f"# {'Then:       ' if first else 'Start:'}  sudo systemctl enable --now {name}"
-    docker = " docker.service" if "docker" in given.get("--runtime", "") else ""
+    # Without --runtime an agent uses Docker if it answers, so that must start first.
+    has_docker = program == "agent" and "docker" in given.get("--runtime", "docker")
+    docker = " docker.service" if has_docker else ""
     others = f" {' '.join(shutdown.AFTER_AGENT)}" if program == "agent" else ""
     yield from (
         "[Unit]",

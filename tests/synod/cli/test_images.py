@@ -399,6 +399,14 @@ def test_a_container_gets_a_terminal_and_ends_with_it(environment, operator):
     until(lambda: not ad_hoc(operator), "the task's end")
 
 
+def test_an_attached_container_that_is_stopped_fails_even_with_exit_code_0(site, operator):
+    with shell({**os.environ, "SYNOD_DIR": str(site)}) as (process, say):
+        say(b"trap 'exit 0' TERM; echo $((6*7)); sleep 600 & wait\n", b"42")
+        [task] = ad_hoc(operator)
+        assert operator("stop", task["task"]).code == 0
+        assert process.wait(60) == 1
+
+
 @pytest.mark.parametrize("environment", ["tenant"], indirect=True)
 def test_bash_completes_commands_options_and_the_clusters_names(environment, operator, tmp_path):
     operator("service", "create", "data-idle", "--image", IMAGE, "--count", "0", "--team", "data")
