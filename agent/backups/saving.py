@@ -23,7 +23,6 @@ from agent.decide.volumes import start_problem
 from agent.volumes import archive
 from agent.volumes.archive import piped
 from agent.volumes.store import Found, Send, VolumeError
-from cluster.containers.runtimes import PROCESS
 from cluster.records.backups import RepositoryCheck, Snapshot, Step
 from cluster.storage import repository_checks
 from cluster.storage.snapshots import expired, next_baseline, next_position
@@ -199,11 +198,8 @@ class Backup(Work):
         if self._plan.load:
             await dump(send)
             return
-        if self._runtime == PROCESS:
-            top = archive.top_at(Path(volume.directory))
-        else:
-            async with self._keeper.lock(self._name):  # an engine exports a volume to one reader at a time
-                top = await archive.top_of(partial(self._keeper.store.export, self._name))
+        async with self._keeper.lock(self._name):  # an engine exports a volume to one reader at a time
+            top = await archive.top_of(partial(self._keeper.store.export, self._name, top_only=True))
         try:
             names = await piped(dump, partial(archive.put_below, top, send))
         except archive.Damaged as error:

@@ -43,6 +43,8 @@ class Inspected:
     id: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     portable: bool = True
+    keeps_attributes: bool = False
+    """Whether the agent copies extended attributes and ACLs. Those up to 1.1.0 do not."""
     users: list[str] = field(default_factory=list)
 
 

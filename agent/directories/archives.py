@@ -18,8 +18,7 @@ from typing import IO
 from agent.host.tars import TarReader
 from agent.host.trees import remove
 from agent.store.manifest import ENTRIES_MAX, PATH_BYTES_MAX, stays_inside
-from agent.volumes.archive import TOP, extract, write_tar
-from agent.volumes.store import VolumeError
+from agent.volumes.tree import TOP, extract, write_tar
 from journal.util.files import is_dir, is_symlink, sync_path
 
 MIB = 1 << 20
@@ -215,5 +214,5 @@ def as_array(output: Path) -> None:
 def _as_invalid(what: str) -> Iterator[None]:
     try:
         yield
-    except (VolumeError, tarfile.TarError, ValueError, OverflowError, RecursionError) as error:
+    except (tarfile.TarError, ValueError, OverflowError, RecursionError) as error:
         raise Invalid(f"{what}: {error}") from None

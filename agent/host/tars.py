@@ -28,7 +28,7 @@ class TarReader:
 
     ``headers_bytes_max`` is for all entries together, if the caller keeps them. ``length``: where the archive
     ends, if more follows it. ``seeks``: the file is at its start and can seek, so contents can be read in any
-    order.
+    order. ``keeps_records``: entries have their ``pax_headers``.
     """
 
     def __init__(
@@ -39,7 +39,9 @@ class TarReader:
         headers_bytes_max: float = inf,
         length: int | None = None,
         seeks: bool = False,
+        keeps_records: bool = False,
     ) -> None:
+        self._keeps_records = keeps_records
         self._entries_max, self._headers_bytes_max, self._headers_bytes = entries_max, headers_bytes_max, 0
         self._file = _Metered(file, length, seeks)
         self._tar: Any = None
@@ -93,7 +95,8 @@ class TarReader:
             )
         if len(self._tar.pax_headers) > GLOBAL_FIELDS_MAX:
             raise tarfile.ReadError(f"it has more than {GLOBAL_FIELDS_MAX} global fields")
-        entry.pax_headers = {}  # ``extract`` keeps directories
+        if not self._keeps_records:
+            entry.pax_headers = {}  # ``extract`` keeps directories
         return entry
 
     def _reading_header(self, read: Any) -> Any:

@@ -1,7 +1,8 @@
 """Copies what the fetcher needs to run in any image: this Python, its libraries, and the modules in use.
 
 ``python -I -S kit.py DIRECTORY INSIDE`` prints the command that runs it where that directory is mounted at
-``INSIDE/kit``, as JSON. Mounting the machine's own directories would show a task much more of it.
+``INSIDE/kit``, as JSON. With a module as a third argument, the command runs that one's ``main`` instead, with
+the arguments that are added to it. Mounting the machine's own directories would show a task much more of it.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 
+FETCHER = "agent.mesos.fetcher"
 RESOLVERS = ("libnss_files.so.2", "libnss_dns.so.2")
 """Before version 2.34, glibc loads them when it first looks up a name."""
 
@@ -32,8 +34,8 @@ class _Loaded(ctypes.Structure):
     )
 
 
-def build(kit: Path, inside: str) -> list[str]:
-    import_module("agent.mesos.fetcher")
+def build(kit: Path, inside: str, program: str = FETCHER) -> list[str]:
+    import_module(program)
     modules = {name: getattr(module, "__file__", None) for name, module in sys.modules.items()}
     (kit / "lib").mkdir(parents=True)
     for name, file in modules.items():
@@ -53,7 +55,8 @@ def build(kit: Path, inside: str) -> list[str]:
         certificates = f"{inside}/kit/authorities.pem"
     for path in (kit, *kit.rglob("*")):
         path.chmod(0o755)
-    code = f"import sys; from agent.mesos.fetcher import main; sys.exit(main({inside!r}, {certificates!r}))"
+    arguments = f"{inside!r}, {certificates!r}" if program == FETCHER else "*sys.argv[1:]"
+    code = f"import sys; from {program} import main; sys.exit(main({arguments}))"
     return [*loader, f"{inside}/kit/python", "-I", "-S", "-X", "utf8", "-c", code]
 
 
@@ -91,4 +94,4 @@ def _libraries() -> Iterator[Path]:
 
 if __name__ == "__main__":
     sys.path.append(str(Path(__file__).resolve().parents[2]))
-    print(json.dumps(build(Path(sys.argv[1]), sys.argv[2])))
+    print(json.dumps(build(Path(sys.argv[1]), *sys.argv[2:])))

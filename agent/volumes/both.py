@@ -135,8 +135,8 @@ class BothStores:
     async def of_task(self, task: str, name: str) -> Export | None:
         return await self._directories.of_task(task, name) or await self._engine.of_task(task, name)
 
-    async def export(self, name: str, send: Send) -> None:
-        await self._of(name).export(name, send)
+    async def export(self, name: str, send: Send, *, top_only: bool = False) -> None:
+        await self._of(name).export(name, send, top_only=top_only)
 
     async def fill(self, name: str, receive: Receive) -> None:
         await self._of(name).fill(name, receive)

@@ -14,7 +14,7 @@ import trio
 from agent.decide.model import LocalTask
 from agent.host import trees
 from agent.host.folder import VOLUMES, volume_directory
-from agent.volumes import archive
+from agent.volumes import archive, tree
 from agent.volumes.mounts import ID_CHARACTERS, id_at, mount_points
 from agent.volumes.store import Export, Found, Receive, Send, VolumeError, flush
 from cluster.records import DockerVolume
@@ -30,7 +30,7 @@ class DirectoryStore:
 
     async def survey(self) -> tuple[str, dict[str, Found]]:
         def run() -> dict[str, Found]:
-            there = (each for each in self._folder.glob(f"{VOLUMES}/*/{archive.TOP}") if is_dir(each))
+            there = (each for each in self._folder.glob(f"{VOLUMES}/*/{tree.TOP}") if is_dir(each))
             points = mount_points()
             return {
                 data.parent.name: Found(id=id_at(_written_id(data), data, points), directory=str(data))
@@ -77,12 +77,12 @@ class DirectoryStore:
         directory = self._folder / "tasks" / task / ".volumes" / name
         return partial(archive.pack, directory) if await _on_disk(partial(is_dir, directory)) else None
 
-    async def export(self, name: str, send: Send) -> None:
-        await archive.pack(volume_directory(self._folder, name), send)
+    async def export(self, name: str, send: Send, *, top_only: bool = False) -> None:
+        await archive.pack(volume_directory(self._folder, name), send, top_only=top_only)
 
     async def fill(self, name: str, receive: Receive) -> None:
         data = volume_directory(self._folder, name)
-        await archive.unpack(data.parent, receive)
+        await archive.unpack(data, receive)
         await flush(str(data))
 
     async def remove(self, name: str) -> None:

@@ -1,7 +1,7 @@
 """Pinned volumes at a Docker engine.
 
-Data goes through the engine's archive calls, on a container that is never started. So the agent needs neither
-root nor an image from a registry, and owners are the ones that containers see.
+An agent that runs as root beside the engine copies a volume's directory itself. Otherwise a container does
+(``agent.volumes.helper``), so owners are always the ones that containers see.
 
 A volume's labels say which cluster it belongs to. Docker cannot label one that exists, so such a one is
 claimed by an empty volume beside it: of two agents that create that, the first one's labels stay.
@@ -10,9 +10,11 @@ claimed by an empty volume beside it: of two agents that create that, the first 
 from __future__ import annotations
 
 import hashlib
+import os
+import socket
 import uuid
-from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Set
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import Collection, Iterator, Mapping, Set
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -21,10 +23,10 @@ import trio
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
-from agent.docker import outsiders, pause, spec
+from agent.docker import outsiders, spec
 from agent.docker.answers import UNNAMED_VOLUME, data_directory
-from agent.docker.api import CALL_S_MAX, DockerApi, DockerError, DockerRefused
-from agent.volumes.archive import TOP
+from agent.docker.api import DockerApi, DockerError, DockerRefused
+from agent.volumes import archive, helper, tree
 from agent.volumes.mounts import ID_CHARACTERS, id_at, mount_points
 from agent.volumes.store import Export, Found, Receive, Send, StoreUnavailable, VolumeError, flush
 from cluster.records import DockerVolume
@@ -109,7 +111,8 @@ class EngineStore:
             mounting = await self._api.containers_with_volume(name)
             writers = await outsiders.writer_names(self._api, {name}, ())
         running = (container for container in mounting if container["State"] not in _IDLE)
-        return sorted({*writers, *(container["Names"][0].lstrip("/") for container in running)})
+        names = {*writers, *(container["Names"][0].lstrip("/") for container in running)}
+        return sorted(names - {helper.name_of(name)})
 
     async def writers_into(self, directories: Collection[str]) -> list[str]:
         """Return the containers from outside Synod that write to a volume which is not the engine's."""
@@ -126,60 +129,41 @@ class EngineStore:
         with _as_volume_error():
             return partial(self.export, volume) if await self._api.volume(volume) else None
 
-    async def export(self, name: str, send: Send) -> None:
+    async def export(self, name: str, send: Send, *, top_only: bool = False) -> None:
         with _as_volume_error():
-            async with self._mounted(name) as container:
-                await self._api.read_archive(container, f"/{TOP}", send)
+            if data := await self._own_path(name):
+                await archive.pack(data, send, top_only=top_only)
+            else:
+                await helper.run(self._api, name, tree.PACK_TOP if top_only else tree.PACK, send=send)
 
     async def fill(self, name: str, receive: Receive) -> None:
         with _as_volume_error():
-            async with self._mounted(name) as container:
-                await self._api.write_archive(container, "/", _Pieces(receive))
+            if data := await self._own_path(name):
+                await archive.unpack(data, receive)
+            else:
+                await helper.run(self._api, name, tree.UNPACK, receive=receive)
             volume = await self._api.volume(name) or {}
         await flush(volume.get("Mountpoint", ""))
 
     async def remove(self, name: str) -> None:
         with _as_volume_error():
-            await self._api.remove(_helper(name), force=True)
+            await self._api.remove(helper.name_of(name), force=True)
             await self._api.remove_volume(name)
             await self._api.remove_volume(_claim(name))
 
-    @asynccontextmanager
-    async def _mounted(self, name: str) -> AsyncIterator[str]:
-        """Yield a container that has a volume at ``/data``. One that a killed agent left is replaced."""
-        await self._api.remove(_helper(name), force=True)
-        if await self._api.volume(name) is None:  # mounting would create it
+    async def _own_path(self, name: str) -> Path | None:
+        """Return a volume's directory, if the agent sees it as root in a container does."""
+        if (volume := await self._api.volume(name)) is None:  # mounting would create it
             raise VolumeError("it does not exist")
-        await pause.provide_image(self._api)
-        mount = {"Type": "volume", "Source": name, "Target": f"/{TOP}", "VolumeOptions": {"NoCopy": True}}
-        config = {
-            "Image": f"{pause.IMAGE}:{pause.TAG}",
-            "Entrypoint": ["/pause"],
-            "HostConfig": {"NetworkMode": "none", "Mounts": [mount]},
-        }
-        try:
-            yield await self._api.create(_helper(name), config)
-        finally:
-            with trio.move_on_after(CALL_S_MAX, shield=True), suppress(DockerError):
-                await self._api.remove(_helper(name), force=True)
+        directory = data_directory(volume)
+        if os.geteuid() != 0 or not os.access(directory, os.W_OK):
+            return None
+        info = await self._api.info()
+        is_remapped = not {"name=userns", "name=rootless"}.isdisjoint(info.get("SecurityOptions") or ())
+        return Path(directory) if info.get("Name") == socket.gethostname() and not is_remapped else None
 
 
 _IDLE = ("created", "exited", "dead")
-
-
-class _Pieces:
-    """A stream as httpx takes it. Not a generator, which would be left open when a request fails."""
-
-    def __init__(self, receive: Receive) -> None:
-        self._receive = receive
-
-    def __aiter__(self) -> _Pieces:
-        return self
-
-    async def __anext__(self) -> bytes:
-        if piece := await self._receive():
-            return piece
-        raise StopAsyncIteration
 
 
 def _labels(volume: Mapping[str, Any]) -> Mapping[str, str]:
@@ -188,10 +172,6 @@ def _labels(volume: Mapping[str, Any]) -> Mapping[str, str]:
 
 def _claim(name: str) -> str:
     return f"synod-claim-{hashlib.sha256(name.encode()).hexdigest()[:32]}"
-
-
-def _helper(name: str) -> str:
-    return f"synod-volume-{name}"
 
 
 @contextmanager

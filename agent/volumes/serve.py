@@ -133,6 +133,7 @@ class VolumeServer:
             "exists": found is not None,
             "missing": bool(copy and copy.missing),
             "partial": self.keeper.is_partial(name),
+            "keeps_attributes": True,
         }
         if found is None:
             return about

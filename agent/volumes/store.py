@@ -89,8 +89,8 @@ class Store(Protocol):
         """Return what exports a task-scoped volume; None if there is none."""
         ...
 
-    async def export(self, name: str, send: Send) -> None:
-        """Send a volume's content."""
+    async def export(self, name: str, send: Send, *, top_only: bool = False) -> None:
+        """Send a volume's content; with ``top_only``, only its own directory's entry."""
         ...
 
     async def fill(self, name: str, receive: Receive) -> None:

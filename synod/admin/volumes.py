@@ -180,6 +180,12 @@ class Volumes:
             return None
         if not here.portable:
             raise VolumeRefused(f"volume {name} has a driver or driver options: Synod cannot copy its data")
+        for instance, inspected in ((source, here), (target.id[:SHOWN], there)):
+            if not inspected.keeps_attributes:
+                raise VolumeRefused(
+                    f"the agent of instance {instance} is of an earlier release, and would drop the ACLs and"
+                    f" extended attributes of volume {name}: upgrade it"
+                )
         if outsiders := [user for user in here.users if not user.startswith(OF_TASKS)]:
             raise VolumeRefused(
                 f"volume {name} is in use by container {outsiders[0]} on {source}, which is not Synod's"
@@ -222,8 +228,8 @@ class Volumes:
         if copied != original:
             raise AgentFailed(
                 f"the copy differs from the original ({copied.entries} entries and {copied.size} bytes,"
-                f" expected {original.entries} and {original.size}; a process agent keeps owners only if it"
-                f" runs as root); {again}"
+                f" expected {original.entries} and {original.size}; owners, modes, times and attributes"
+                f" count too, and a process agent keeps owners only if it runs as root); {again}"
             )
         return copied
 

@@ -99,6 +99,22 @@ async def _require_whole(receive):
     return len(archive)
 
 
+async def _build_kit():
+    return ["python"], b""
+
+
+async def _run_helper(api, container, _kit, receive, send):
+    """The simulated engine runs no program, but can do what this one does."""
+    if receive is None:
+        return await api.read_archive(container, "/data", send)
+
+    async def pieces():
+        while piece := await receive():
+            yield piece
+
+    return await api.write_archive(container, "/", pieces())
+
+
 def hide_host(patch, seed):
     rng = random.Random(f"host {seed}")
     random.seed(seed)
@@ -118,6 +134,8 @@ def hide_host(patch, seed):
         "agent.volumes.engine.mount_points": list,
         "agent.volumes.engine.id_at": lambda own_id, *_: own_id,
         "agent.volumes.archive.require_whole": _require_whole,
+        "agent.volumes.helper._build_kit": _build_kit,
+        "agent.volumes.helper._run_in": _run_helper,
         "agent.backups.room._disk_usage": lambda _directory: HOST.get().room_to_restore(),
         "agent.backups.room._compresses": lambda _directory: False,
         "agent.volumes.engine.flush": _flush,

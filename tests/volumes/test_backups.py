@@ -8,7 +8,6 @@ import re
 import shlex
 import shutil
 import signal
-import stat
 import subprocess
 import sys
 import time
@@ -318,9 +317,14 @@ def test_a_tasks_dump_makes_no_set_id_program(site: Machines) -> None:
     data = site.serve("tarred")
     (data / "tool").write_text("#!/bin/sh\n")
     (data / "tool").chmod(0o4751)
-    assert site.back_up("tarred", "--dump", f"tar -C {data} -c .").code == 0
+    dump = ("--dump", f"tar --xattrs -C {data} -c .")
+    assert fails(site.back_up("tarred", *dump), "'data/tool' has a set-id bit")
+    (data / "tool").chmod(0o751)
+    os.setxattr(data / "tool", "user.sum", b"\xff")
+    assert site.back_up("tarred", *dump).code == 0
+    os.removexattr(data / "tool", "user.sum")
     site.must("volume", "restore", "tarred", "--overwrite")
-    assert stat.S_IMODE((data / "tool").stat().st_mode) == 0o751
+    assert os.getxattr(data / "tool", "user.sum") == b"\xff"
 
 
 def test_nothing_is_stopped_for_a_backup_that_cannot_work(site: Machines, tmp_path: Path) -> None:
@@ -367,6 +371,8 @@ def test_a_lost_machines_volume_is_restored_on_another_and_never_mounted_half(si
     assert site.back_up("shop_data").code == 0
     until(lambda: len(rows(old)) == 2)
     site.until_steady("shop-db")
+    (old / "tool").chmod(0o751)
+    dumped_content = content(old, attributes=False)
     assert site.back_up("shop_data", "--dump", "busybox tar -C /data -c .").code == 0
     stopped, dumped = (
         row["id"] for row in site.must("volume", "snapshots", "shop_data", "--json").json["snapshots"]
@@ -389,9 +395,7 @@ def test_a_lost_machines_volume_is_restored_on_another_and_never_mounted_half(si
         site.cluster.start_agent(site.number(other))
         assert dumped[:8] in command.result().stdout, command.result()
     until(lambda: len(rows(new)) == 3)
-    assert not (new / "tool").stat().st_mode & stat.S_ISUID, "a task's dump makes no set-id program"
-    (new / "tool").chmod(0o4751)
-    assert content(new) == before
+    assert content(new, attributes=False) == dumped_content
 
     site.cluster.start_agent(site.number(home))
     until(

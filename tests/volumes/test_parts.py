@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from agent.decide.volumes import INVENTORY_VOLUMES_MAX, may_replace, surveyed
-from agent.volumes import archive
+from agent.volumes import archive, tree
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.store import Send, VolumeError
 from api.compose.files import project_of
@@ -60,7 +60,7 @@ def test_an_archive_cannot_reach_out_of_its_volume(tmp_path: Path, entries: Any)
     (tmp_path / "volume" / "data").mkdir(parents=True)
     (tmp_path / "kept").write_text("kept")
     with pytest.raises(VolumeError, match="the archive"):
-        feed(tar_of(*entries), partial(archive.unpack, tmp_path / "volume"))
+        feed(tar_of(*entries), partial(archive.unpack, tmp_path / "volume" / "data"))
     assert (tmp_path / "kept").read_text() == "kept" and not (tmp_path / "volume" / "id").exists()
 
 
@@ -86,7 +86,7 @@ def test_a_link_swapped_in_during_a_copy_is_not_followed(
 
 
 def test_a_volume_that_is_too_deep_is_refused(tmp_path: Path) -> None:
-    tmp_path.joinpath(*"d" * (archive.DEPTH_MAX + 1)).mkdir(parents=True)
+    tmp_path.joinpath(*"d" * (tree.DEPTH_MAX + 1)).mkdir(parents=True)
     with pytest.raises(VolumeError, match="levels of directories"):
         trio.run(archive.piped, partial(archive.pack, tmp_path), archive.checksum)
 

@@ -153,6 +153,21 @@ def test_a_damaged_copy_never_becomes_the_home_and_the_move_can_be_cancelled(
     assert not site.data(other, "damaged").exists()
 
 
+def test_nothing_is_moved_by_an_agent_that_would_drop_attributes(
+    site: Machines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home, real = site.serve("earlier"), VolumeClient.inspect
+    for earlier in site.instances:
+
+        async def inspect(client: VolumeClient, instance: Any, name: str, earlier: str = earlier) -> Any:
+            return replace(await real(client, instance, name), keeps_attributes=instance.id != earlier)
+
+        monkeypatch.setattr(VolumeClient, "inspect", inspect)
+        done = site.synod("volume", "move", "earlier", "--to", site.other(home))
+        assert done.code == 2 and f"{earlier[:8]} is of an earlier release" in done.err
+    assert site.volumes()["earlier"]["state"] == "ok" and rows(site.data(home, "earlier")) == ["row"]
+
+
 def test_an_agent_refuses_a_move_that_another_command_has_overtaken(
     site: Machines, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -6,6 +6,7 @@ import json
 import os
 import socket
 import stat
+import struct
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -112,14 +113,34 @@ def fill(directory: Path) -> None:
     (directory / "tool").chmod(0o4751)
     (directory / "private").chmod(0o2700)
     directory.chmod(0o750)
-    os.utime(directory / "tool", (1e9, 1e9 + 0.75))
+    os.utime(directory / "tool", ns=(0, 10**18 + 750_000_001))
+    add_attributes(directory)
     handle = os.open(directory, os.O_RDONLY)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(f"/proc/self/fd/{handle}/socket")
     os.close(handle)
 
 
-def content(directory: Path) -> dict[str, Any]:
+def acl(*entries: tuple[int, int, int]) -> bytes:
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+
+
+ACL = acl((1, 6, -1), (2, 6, 1234), (4, 0, -1), (16, 6, -1), (32, 0, -1))
+"""The owner and the user 1234 may read and write; the owning group may do nothing."""
+CAPABILITY = struct.pack("<5I", 0x02000001, 1 << 10, 0, 0, 0)
+
+
+def add_attributes(directory: Path) -> None:
+    os.setxattr(directory / "empty", "system.posix_acl_access", ACL)
+    os.setxattr(directory / "empty", "user.a=b%3D", bytes(range(256)))
+    os.setxattr(directory / "private", "user.empty", b"")
+    os.setxattr(directory / "tool", "security.capability", CAPABILITY)
+    os.setxattr(directory, "user.top", b"\n\0")
+    for path in (directory, directory / "private"):  # the files in them have not inherited it
+        os.setxattr(path, "system.posix_acl_default", ACL)
+
+
+def content(directory: Path, *, attributes: bool = True) -> dict[str, Any]:
     """Return all that ``fill`` made but the socket, and not ``rows``, which tasks write to."""
     found = {}
     for path in [directory, *directory.rglob("*")]:
@@ -127,6 +148,7 @@ def content(directory: Path) -> dict[str, Any]:
         if path.name != "rows" and not stat.S_ISSOCK(about.st_mode):
             is_file = stat.S_ISREG(about.st_mode)
             data = (path.read_bytes(), about.st_nlink, int(about.st_mtime)) if is_file else None
+            names = os.listxattr(path, follow_symlinks=False)
             target = path.readlink() if path.is_symlink() else None
             found[str(path.relative_to(directory))] = (
                 about.st_mode,
@@ -134,6 +156,9 @@ def content(directory: Path) -> dict[str, Any]:
                 about.st_gid,
                 data,
                 target,
+                {name: os.getxattr(path, name, follow_symlinks=False) for name in names}
+                if attributes
+                else None,
             )
     return found
 
