@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from math import inf
 from typing import NamedTuple
 
 from agent.client.deletions import Deletions
@@ -58,7 +59,8 @@ async def written(
 ) -> AsyncGenerator[Piece]:
     """Yield the lines of the tasks that ``choose`` finds. Raises ``LogsAway`` at the end if some lack.
 
-    Among the tasks of a service, a stopped one whose log was removed is only mentioned.
+    Among the tasks of a service, a stopped one without a log is only mentioned if it wrote nothing in the
+    selected time, or if the service is followed.
     """
     streams: dict[tuple[str, str], Stream] = {}
     numbers: dict[tuple[str, str], int] = {}  # also of complete streams, which leave ``streams``
@@ -97,7 +99,7 @@ async def written(
             if stream.trouble and str(stream.trouble) not in told:
                 told.add(str(stream.trouble))
                 yield Piece(trouble=str(stream.trouble))
-            if is_over and (stream.trouble is None or (is_removed and not selection.is_one_task)):
+            if is_over and (stream.trouble is None or (is_removed and _is_excused(stream.view, selection))):
                 del streams[key]
         last = None
         if not selection.follow or (selection.is_one_task and all(view.stopped for view in views.values())):
@@ -108,3 +110,10 @@ async def written(
     if missing:
         what = f"the logs of {len(missing)} of {len(numbers)} containers" if len(numbers) > 1 else "the log"
         raise LogsAway(f"{what} could not be read")
+
+
+def _is_excused(view: TaskView, selection: Selection) -> bool:
+    """Say whether the output for a service is complete without a stopped task's log."""
+    status = view.status
+    has_run = status and status.started_at and 1000 * (status.stopped_at or inf) >= selection.since_ms
+    return not selection.is_one_task and (selection.follow or not has_run)

@@ -15,11 +15,11 @@ from agent.decide.volumes import Unfit
 from agent.directories.sources import JobGone, remember
 from agent.directories.written import SENT
 from agent.host.job_directories import FILES
-from agent.host.room import NoRoom, check_room
+from agent.host.room import check_room
 from agent.process.accounts import FIRST, family_id
 from agent.process.spec import resolve_user
 from agent.store.keeper import BundleKeeper
-from agent.store.manifest import StoreError, on_disk
+from agent.store.manifest import on_disk
 from agent.store.request import Name
 from agent.store.transfer import Changed
 from cluster import keys
@@ -44,8 +44,6 @@ class FileProvider:
         self._keeper, self._folder, self._confines, self._wait_s = keeper, folder, confines, wait_s
         self._threads = trio.CapacityLimiter(THREADS)
         self._files: dict[str, JobFiles] = {}
-        self._given_up: dict[str, bool] = {}
-        """Jobs whose further tasks do not wait for the files."""
         self._real_until: dict[tuple[str, str], float] = {}
 
     def is_needed(self, local: LocalTask) -> bool:
@@ -55,7 +53,7 @@ class FileProvider:
         return trio.current_time() >= self._real_until.get((task.job, task.step), float("-inf"))
 
     async def provide(self, local: LocalTask, home: Path) -> str:
-        """Return what to tell a task that has not asked for the files, and starts without them.
+        """Give a task its copy. Return what to tell one that starts in the real directory instead.
 
         Raises ``JobGone``, ``NoRoom``, and what a ``BundleKeeper`` does.
         """
@@ -74,26 +72,17 @@ class FileProvider:
             remember(self._real_until, (task.job, task.step), trio.current_time() + REAL_S)
             return ""
         name = Name(files_key(keeper.cluster, local.task.team, files.digest), local.task.team, files.digest)
-        try:
-            with keeper.bundles.using(name):
-                try:
-                    await self._copy(name, local, home, files.modes)
-                except Changed:  # now the damaged blob is missing, and is fetched
-                    await self._copy(name, local, home, files.modes)
-        except (StoreError, NoRoom) as error:
-            if task.files is FilesUse.ASKED:
-                raise
-            remember(self._given_up, task.job, True)
-            return f"starting without the job's files: {error}"
+        with keeper.bundles.using(name):
+            try:
+                await self._copy(name, local, home, files.modes)
+            except Changed:  # now the damaged blob is missing, and is fetched
+                await self._copy(name, local, home, files.modes)
         return ""
 
     async def _copy(self, name: Name, local: LocalTask, home: Path, modes: str) -> None:
         task = local.task.job
         assert task is not None
-        job = task.job
-        wait_s = 0 if job in self._given_up else self._wait_s
-        manifest = await self._keeper.fetch(name, job=job, task=local.id, wait_s=wait_s)
-        self._given_up.pop(job, None)
+        manifest = await self._keeper.fetch(name, job=task.job, task=local.id, wait_s=self._wait_s)
         check_room(home, sum(on_disk(entry.size) for entry in manifest.entries))
 
         def unpack() -> None:

@@ -16,6 +16,8 @@ from journal.util.lazy import dataclass
 
 BATCH_ARCHIVES_MAX = 500
 """Of one request."""
+WRITTEN = ".written"
+"""In an output, what its task wrote elsewhere: hidden from a step that reads ``$SYNOD_INPUTS/STEP/*``."""
 
 
 class Content(StrEnum):

@@ -6,6 +6,7 @@ on there, and sees each line once, however often files are put aside meanwhile.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -22,6 +23,7 @@ NOTICE = b"[synod] "
 DAMAGED = "lines were lost here: their file is damaged"
 NO_ROOM = "lines were dropped here: the disk was full when the task was removed"
 OVERFLOWED = "lines were dropped here: the container wrote more than its log files hold"
+_GAP = re.compile(rb"(?m)^\[synod\] (?:earlier lines|lines|events|[0-9]+ bytes) were (?:dropped|lost)\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,11 @@ class Line:
 def notice(place: int, end: int, at_ms: int, text: str) -> Line:
     """Return a line of the agent's own, such as the one that stands where lines are missing."""
     return Line(place, end, at_ms, NOTICE + text.encode())
+
+
+def has_gap(data: bytes) -> bool:
+    """Say whether these lines have a notice that stands where output is missing."""
+    return NOTICE in data and _GAP.search(data) is not None
 
 
 class Batch(NamedTuple):

@@ -16,8 +16,8 @@ from api.commands.job_lookup import require_reading, selected, shown_job
 from api.commands.session import Json, Misused, Session
 from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.records import InstanceStatus
-from cluster.records.jobs import Step
-from cluster.state import ClusterState, InstanceView
+from cluster.records.jobs import JobState, Step, When
+from cluster.state import ClusterState, InstanceView, JobView
 from cluster.storage.bundles import results_name, results_of
 from cluster.syntax import index_sets
 from journal.util.lazy import dataclass
@@ -43,7 +43,8 @@ async def get_job_outputs(
 ) -> Json:
     """Send each output's archive, as ``data`` in Base64, or the ``trouble`` with it.
 
-    With ``only_list``, send pages of ``outputs`` instead: the attempt that made each, by its place.
+    With ``only_list``, send pages of ``outputs`` instead: the attempt that made each, by its place; and
+    return how many of the tasks are ``unfinished``, and what was ``not_kept``.
     ``skip``: by step, the tasks whose outputs the caller has, as ``cluster.syntax.index_sets``.
     """
     view = await shown_job(session, cluster, job)
@@ -54,6 +55,7 @@ async def get_job_outputs(
     await require_reading(session, state, view, (each for each, _ in steps))
     # Read first: then the newest success of each of these tasks is the one that counts.
     succeeded = {each.name: view.progress(each.name).succeeded for each, _ in steps}
+    lacking = _lacking(view, steps)
     is_most = 2 * sum(len(indexes) for _, indexes in steps) >= sum(each.count for each in view.job.steps)
     by_step = (
         await job_outputs(session.journal, cluster, view.id) if is_most and len(steps) > SCANS_MAX else None
@@ -76,12 +78,26 @@ async def get_job_outputs(
         )
         while page := dict(islice(places, LISTED_AT_ONCE)):
             await session.send({"outputs": page})
-        return result
+        return result | lacking
     away: dict[str, str] = {}
     for each, sources in chosen:
         for batch in batches(sources):
             await _Transfer(session, state, cluster, each, away).send(batch)
     return result
+
+
+def _lacking(view: JobView, steps: Sequence[tuple[Step, range]]) -> Json:
+    """Count the tasks that have not succeeded, other than handlers of a failure that did not happen."""
+    unfinished, not_kept = 0, ""
+    for step, indexes in steps:
+        progress, selection = view.progress(step.name), index_sets.below(len(indexes)) << indexes.start
+        done = index_sets.unpacked(progress.succeeded)
+        if step.when is When.FAILURE or view.state is JobState.SUCCEEDED:
+            done |= index_sets.unpacked(progress.skipped)
+        unfinished += (selection & ~done).bit_count()
+        if progress.not_kept and not not_kept:
+            not_kept = f"step {step.name} used a private directory, and {progress.not_kept}"
+    return {"unfinished": unfinished, "not_kept": not_kept}
 
 
 @dataclass

@@ -201,7 +201,8 @@ def store_of(api: KeyTarget, cluster: str, instance: str) -> Remote:
 def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) -> None:
     """Print the lines of the task or service ``name``."""
     from agent.client.follow import Piece
-    from synod.cli.merged_logs import print_piece
+    from agent.logs.lines import has_gap
+    from synod.cli.merged_logs import incomplete, print_piece
 
     query = {
         "cluster": cluster,
@@ -211,16 +212,20 @@ def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) ->
         "lines": selection.lines,
         "follow": int(selection.follow),
     }
+    has_gaps = False
     with _request(api, "GET", LOGS_PATH, query, b"", SILENT_S_MAX) as reply:
         for line in reply.iter_lines():
             try:
                 message = json.loads(line)
                 if message == {"end": True}:
+                    if has_gaps:
+                        raise incomplete()
                     return
                 piece = Piece(**{**message, "data": message["data"].encode("latin-1")})
             except ValueError, TypeError, KeyError, AttributeError:
                 raise _refused(line) from None
             print_piece(piece)
+            has_gaps |= has_gap(piece.data)
     raise unavailable(f"the API at {api.url} {ENDED_EARLY}", "")
 
 

@@ -192,13 +192,17 @@ def job_logs(
 ) -> int:
     """Print what a job's tasks have written.
 
-    A line begins with STEP[INDEX]#ATTEMPT, unless one attempt of one task is selected. Exit code 1 if a log
-    has expired, 3 if an agent does not answer.
+    A line begins with STEP[INDEX]#ATTEMPT, unless one attempt of one task is selected. Exit code 1 if lines
+    were dropped or have expired, 3 if an agent does not answer.
     """
-    tasks, troubled = 0, set[str]()
+    from agent.logs.lines import has_gap
+    from synod.cli.merged_logs import incomplete
+
+    tasks, troubled, has_gaps = 0, set[str](), False
 
     def on_part(part: Json) -> None:
-        nonlocal tasks
+        nonlocal tasks, has_gaps
+        has_gaps |= has_gap("\n".join(part.get("lines", ())).encode("latin-1"))
         if "tasks" in part:
             tasks = part["tasks"]
         elif "trouble" in part:
@@ -224,6 +228,8 @@ def job_logs(
         if counts["expired"]:
             hint = "Agents keep a job's logs for as long as the job, within half of their --keep-logs-mib."
             raise CommandFailed(f"{counts['expired']} {of} have expired", hint=hint)
+        if has_gaps:
+            raise incomplete()
     return DONE
 
 
@@ -245,10 +251,10 @@ def job_logs(
 def fetch_outputs(
     target: AnyTarget, name: str, cluster_name: str, directory: Path | None, step: str, index: tuple[int, ...]
 ) -> None:
-    """Download what a job's tasks left in SYNOD_OUTPUT.
+    """Download the files that a job's tasks wrote.
 
-    Outputs go to DIR/STEP, those of an array to DIR/STEP/INDEX. Exit code 1 if there is none or one is lost,
-    3 if an agent does not answer. Run it again to get what is missing.
+    Outputs go to DIR/STEP, those of an array to DIR/STEP/INDEX. Exit code 1 if there is none, one is lost or
+    a task has not succeeded; 3 if an agent does not answer. Run it again to get what is missing.
     """
     from synod.cli.job_fetch import Download, checked
 
@@ -276,13 +282,21 @@ def fetch_outputs(
     elif fetched or kept:
         before = f", which had {kept} already" if kept else ""
         click.echo(f"fetched {fetched} output{'s' * (fetched != 1)} of job {job_id} to {to}{before}")
+    for path in download.written[:1]:
+        warn(printable(f"what a task wrote outside of $SYNOD_OUTPUT is in {path}"))
     if missing:
         said = f"{len(missing)} of {fetched + kept + len(missing)} outputs could not be fetched"
         if all(each["lost"] for each in missing):
             raise CommandFailed(said)
         raise CommandFailed(said, code=UNAVAILABLE, hint="Run the command again to get the rest.")
     if not fetched and not kept:
-        hint = "A task has an output once it has succeeded, if it left something in $SYNOD_OUTPUT."
+        hint = (
+            "A task has an output once it has succeeded, if it wrote to $SYNOD_OUTPUT or a private directory."
+        )
         raise CommandFailed(f"job {job_id} is {state} and has no such output", hint=hint)
-    if state in ("WAITING", "RUNNING"):
-        warn(f"job {job_id} has not ended: more outputs may follow")
+    if unfinished := found.get("unfinished", state != "SUCCEEDED"):  # an older API does not count them
+        hint = f"`synod job show {job_id}` says why. Fetch again later, or name a step or an --index."
+        said = f"{int(unfinished)} task{'s have' if unfinished > 1 else ' has'} not succeeded"
+        raise CommandFailed(f"the outputs are incomplete: job {job_id} is {state}, and {said}", hint=hint)
+    if not_kept := found.get("not_kept"):
+        raise CommandFailed(printable(f"the outputs are incomplete: {not_kept}"))

@@ -73,4 +73,7 @@ def run_operation(
         emit_json(result)
     elif waits and not only_id:
         job_text.show(result)
-    return FAILED if waits and result["state"] != "SUCCEEDED" else DONE
+    if not waits:
+        return DONE
+    has_lost_files = any(step.get("not_kept") for step in result["steps"])  # under an agent of release 1.1.0
+    return DONE if result["state"] == "SUCCEEDED" and not has_lost_files else FAILED

@@ -18,9 +18,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from agent.directories.archives import Invalid, Use, as_array, unpack
+from agent.directories.model import WRITTEN
 from cluster.kinds import NAME, digest
 from cluster.syntax import index_sets
-from journal.util.files import exists
+from journal.util.files import exists, is_dir
 from journal.util.text import printable
 from synod.cli.client import Json
 from synod.cli.failures import CommandFailed, misuse
@@ -42,6 +43,8 @@ class Download:
         self.kept: list[str] = []
         """The places that an earlier run has filled."""
         self.missing: list[Json] = []
+        self.written: list[Path] = []
+        """The hidden directories that have what tasks wrote outside of their outputs."""
         self._record = directory / f".synod-fetched-{digest(job)[:12]}"
         self._earlier: dict[str, int] = {}
         self._held = ExitStack()
@@ -128,6 +131,7 @@ class Download:
                 as_array(output)
             output.rename(target)
             self.fetched += 1
+            self.written += filter(is_dir, [target / WRITTEN])
 
     def _miss(self, part: Json) -> None:
         self.missing.append(part)

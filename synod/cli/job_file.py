@@ -7,6 +7,7 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from synod.cli.job_files import Keep
 
 
-def load_job(file: str, **given: Any) -> Submission:
+def load_job(file: str, *, is_quiet: bool = False, **given: Any) -> Submission:
     """Return the job in a file ("-": standard input), or raise a usage error with its line."""
     from api.files.read import FILE_BYTES_MAX
     from synod.jobs.file import Given, read_job
@@ -33,7 +34,7 @@ def load_job(file: str, **given: Any) -> Submission:
             source,
             _path_of(file) or str(Path.cwd() / "job"),
             Given(**given, directory=_working_directory(), variables=os.environ),
-            lambda note: warn(f"warning: {printable(note)}"),
+            lambda note: is_quiet or warn(f"warning: {printable(note)}"),
         )
 
 
@@ -51,12 +52,16 @@ def submission_params(
     """
     from cluster.batch.jobs import newer_keys
     from journal.model.heartbeats import LATEST_LEVEL, LEVEL
-    from synod.cli.job_files import with_files
+    from synod.cli.job_files import NotSent, with_files
 
-    submission = replace(
-        load_job(file, **given or {}), **{key: it for key, it in changes.items() if it is not None}
+    load, changes = (
+        partial(load_job, file, **given or {}),
+        {key: it for key, it in changes.items() if it is not None},
     )
-    submission = with_files(target, cluster, submission, _path_of(file), send)
+    try:
+        submission = with_files(target, cluster, replace(load(), **changes), _path_of(file), send)
+    except NotSent:
+        submission = replace(load(is_quiet=True, needs_directory=True), **changes)
     level = {"level": LEVEL} if newer_keys(submission.job()) else {}
     if submission.after_jobs or submission.singleton:
         level = {"level": LATEST_LEVEL}

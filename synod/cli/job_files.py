@@ -36,13 +36,17 @@ READINGS_MAX = 3
 """Of files that change while they are sent."""
 NAMES_KEPT, NAMES_SHOWN, WARNINGS_MAX = 8, 5, 5
 CHOOSE = "name those that it needs with files:, or others in .synodignore; files: false sends none"
-ONLY_OUTPUT = "note: tasks run in a copy of the files, and only what they write to $SYNOD_OUTPUT is kept"
+FETCH_COPY = "note: tasks run in a copy of the files; `synod job fetch` gets what they write there"
 FETCH_WRITTEN = (
-    "note: a machine without this directory uses a copy; `synod job fetch` gets what last steps write there"
+    "note: a machine without this directory uses a copy; `synod job fetch` gets what tasks write there"
 )
 
 Keep = Callable[[AnyTarget, str, Mapping[str, object], Manifest, Choice], bool]
 """``keep``, or what a dry run does in its place."""
+
+
+class NotSent(Exception):
+    """A job has no files, and can run only where their directory is."""
 
 
 def with_files(
@@ -50,7 +54,7 @@ def with_files(
 ) -> Submission:
     """Return a submission with its files, which two machines then have. ``path``: None for standard input.
 
-    Unless the job asks for files, any trouble with them is a warning: it may well run without.
+    Raises ``NotSent`` after a warning, if there is trouble with files that the job has not asked for.
     """
     uses = {each.step.files for each in submission.steps}
     is_asked = FilesUse.ASKED in uses
@@ -74,14 +78,17 @@ def with_files(
         if code_of(unwrap(error)) in (None, UNAVAILABLE):
             raise
         if re.search("is not (authorized|a member)", str(error)) and not is_asked:
-            return submission  # its own refusal says more
+            raise NotSent from None  # the submission's own refusal says more
         is_old = "has no operation" in str(error)
         failure = CommandFailed("the API is of an earlier release: upgrade it") if is_old else error
     why = printable(str(unwrap(failure)))
     if is_asked:
         raise CommandFailed(f"cannot send the job's files: {why}", code=code_of(unwrap(failure)) or FAILED)
     warn(f"warning: the files beside the job are not sent: {why}")
-    return submission
+    warn(
+        "warning: its tasks will fail on a machine without its directory; if they need none, add files: false"
+    )
+    raise NotSent
 
 
 def _send_all(
@@ -137,7 +144,7 @@ def _explain(submission: Submission, left_out: Sequence[str], *, is_asked: bool,
         warn(printable(f"not sent, as hidden or ignored: {_listed(nearest)}"))
     has_code = not is_lone or any(each.step.script for each in submission.steps)
     if has_code and not any("SYNOD_OUTPUT" in str(each.definition) for each in submission.steps):
-        warn(ONLY_OUTPUT if is_asked else FETCH_WRITTEN)
+        warn(FETCH_COPY if is_asked else FETCH_WRITTEN)
 
 
 def _is_read_only_here(directory: Path) -> bool:

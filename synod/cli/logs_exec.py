@@ -17,6 +17,7 @@ from agent.client.local_logs import LocalLog
 from agent.client.logs import LogsAway
 from agent.client.places import Place, TaskElsewhere, definition_of, find_place, only_container
 from agent.client.terminal import is_terminal, wanted_here
+from agent.logs.lines import has_gap
 from cluster.access.exec import exec_refusal
 from cluster.feed import ClusterFeed
 from cluster.ops import ClusterError, find_task
@@ -27,7 +28,7 @@ from synod.cli.api_client import KeyTarget, workload_options
 from synod.cli.client import AnyTarget
 from synod.cli.common import Target, load_state, open_feed, print_from, until_interrupted
 from synod.cli.failures import CommandFailed, misuse, rejected, unavailable
-from synod.cli.merged_logs import print_merged
+from synod.cli.merged_logs import incomplete, print_merged
 from synod.cli.options import examples, option, since_option
 from synod.cli.output import emit_bytes
 
@@ -68,6 +69,7 @@ def logs(
     """Print the logs of a task or a service.
 
     Logs are fetched from the agents. Those of a task on this machine can be read even if its agent is down.
+    Exit code 1 if lines are missing, 3 if a log cannot be read.
     """
     if (task is None) is (service is None):
         raise misuse("name a task, or a service with --service")
@@ -189,6 +191,7 @@ def way_into(
 
 async def _process_logs(feed: ClusterFeed, view: TaskView, place: Place, selection: Selection) -> None:
     logs = [LocalLog(place.folder, place.task, name) for name in place.containers]
+    has_gaps = False
     try:
         for log in logs if selection.lines is not None else ():
             log.skip_to_last(selection.lines or 0)
@@ -197,14 +200,17 @@ async def _process_logs(feed: ClusterFeed, view: TaskView, place: Place, selecti
             for log in logs:
                 for data in log.new():
                     emit_bytes(data)
+                    has_gaps |= has_gap(data)
             if is_last:
-                return
+                break
             with trio.move_on_after(FOLLOW_INTERVAL_S):
                 await feed.step()
     except BrokenPipeError:
         raise
     except OSError as error:
         raise CommandFailed(f"the logs of task {place.task}: {error}") from error
+    if has_gaps:
+        raise incomplete()
 
 
 def _has_stopped(feed: ClusterFeed, view: TaskView) -> bool:

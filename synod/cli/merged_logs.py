@@ -14,12 +14,14 @@ from agent.client.deletions import Deletions
 from agent.client.fallback import FallbackReader
 from agent.client.follow import FOLLOW_INTERVAL_S, Piece, Selection, written
 from agent.client.logs import LogsAway
+from agent.logs.lines import has_gap
 from cluster.feed import ClusterFeed
 from cluster.state import ClusterState, TaskView
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.security.access import Access
 from journal.util.text import printable
+from synod.cli.failures import CommandFailed
 from synod.cli.output import emit_bytes, warn
 from synod.cli.terminal import screen
 
@@ -57,7 +59,7 @@ async def print_merged(
 ) -> None:
     """Print the lines of all tasks that ``choose`` finds. ``access``: as whom agents are asked.
 
-    Raises ``LogsAway`` at the end where something could not be read.
+    Raises ``LogsAway`` at the end if something could not be read, or ``CommandFailed`` if lines are missing.
     """
 
     async def pause() -> None:
@@ -65,12 +67,25 @@ async def print_merged(
             while True:
                 await feed.step()
 
+    has_gaps = False
     async with (
         log_reader(journal, access) as reader,
         aclosing(written(reader, lambda: feed.state, choose, pause, selection, deletions)) as pieces,
     ):
         async for piece in pieces:
             print_piece(piece if has_names else piece._replace(task=""))
+            has_gaps |= has_gap(piece.data)
+    if has_gaps:
+        raise incomplete()
+
+
+def incomplete() -> CommandFailed:
+    """Return the failure of a command that has printed a log with a gap."""
+    hint = (
+        "A line that begins with [synod] marks each gap. To keep more, raise the agent's --log-size-mib or"
+        " --log-files, or write to a file."
+    )
+    return CommandFailed("the output is incomplete: lines were dropped or lost", hint=hint)
 
 
 def print_piece(piece: Piece) -> None:

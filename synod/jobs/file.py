@@ -39,7 +39,9 @@ class Given:
     name: str | None = None
     directory: str = ""
     variables: Collection[str] = ()
-    """The caller's working directory, and the names in its environment. They decide only warnings."""
+    """The caller's working directory, and the names in its environment. The names decide only warnings."""
+    needs_directory: bool = False
+    """Whether the files could not be sent, so that a process must not start without their directory."""
 
 
 NOTHING = Given()
@@ -118,6 +120,9 @@ def _of_script(
 
 
 def _apply(given: Given, tasks: Sequence[Fields]) -> None:
+    for task in tasks if given.needs_directory else ():
+        if definition.starts_beside_file(task) and "files" not in task and "working_directory" not in task:
+            task.set("working_directory", ".", task.where)
     for key, value in given.sizes.items():
         if len(tasks) > 1:
             raise Unfit(f"--{key}: it is for a job of one step, and this has {len(tasks)}")

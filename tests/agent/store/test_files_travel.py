@@ -226,11 +226,13 @@ def test_deleting_a_job_gives_its_quota_back(project, synod):
     assert "FAILED" in again.out and "--files" not in again.err, again
 
 
-def test_too_many_by_default_are_not_sent_and_the_job_still_runs(project, synod):
+def test_too_many_by_default_are_not_sent_and_the_job_runs_only_in_their_directory(project, synod):
     with (project / "sparse").open("wb") as file:
         file.truncate(101 << 20)
     done = synod("job", "run", job_file(project, f"command: ./fetch.sh, {on(PLAIN)}"), "--wait")
     assert done.code == 0 and "more than 100 MiB" in done.err and ".synodignore" in done.err, done
+    log = run_without(project, synod, job_file(project, f"command: echo ran, {on(PLAIN)}"))[1]
+    assert log == f"synod: this machine has no {project}\n" and synod("job", "wait", "job").code == 1
 
 
 def test_a_pattern_that_matches_nothing_is_named_with_its_line(project, synod):
@@ -248,16 +250,15 @@ def test_a_damaged_copy_is_fetched_again(project, synod, cluster):
     assert synod("job", "logs", job).out.count(content.decode()) == 2
 
 
-def test_lost_files_stop_only_a_job_that_asks_and_submitting_again_mends_them(project, synod, cluster):
+def test_lost_files_stop_a_job_and_submitting_again_mends_them(project, synod, cluster):
     default = job_file(project, f"command: echo ran, {on(CONFINED)}", name="default")
     asking = job_file(project, f"command: ./fetch.sh, {on(CONFINED)}", "files: true", name="asking")
     assert [synod("job", "run", file, "--hold").code for file in (default, asking)] == [0, 0]
     for blob in blobs(cluster, (project / "data/in.txt").read_bytes()):
         blob.unlink()
     assert [synod("job", "release", job).code for job in ("default", "asking")] == [0, 0]
-    assert synod("job", "wait", "default").code == 0
-    assert "starting without the job's files" in synod("job", "logs", "default").out
-    assert "cannot fetch the job's files" in synod("job", "wait", "asking").out
+    for job in ("default", "asking"):
+        assert (ended := synod("job", "wait", job)).code == 1 and "cannot fetch the job's files" in ended.out
     assert synod("job", "run", asking, "--wait").code == 0
 
 

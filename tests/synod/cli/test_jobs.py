@@ -375,6 +375,25 @@ def test_one_task_of_an_array_is_cancelled_and_another_retried(job):
     assert step["indexes"] == {"succeeded": "0,2", "cancelled": "1"}
 
 
+def test_a_script_does_not_run_after_the_failure_of_a_job_that_it_names_by_number(job):
+    assert job("run first.sh --wait", "#SBATCH -t 1\necho $SLURM_JOB_ID >id; exit 1").code == 1
+    for kind, code in (("afterok", 1), ("afternotok", 0)):
+        script = f"#SBATCH --dependency={kind}:{Path('id').read_text()}touch {kind}"
+        assert job("run next.sh --wait", script).code == code and Path(kind).exists() is not bool(code)
+
+
+def test_a_log_with_a_gap_is_printed_and_is_no_success(job, synod):
+    small = "logConfiguration: {logDriver: json-file, options: {max-size: 1k}}"
+    file = f"tasks: {{a: {{command: seq 2000, container: {{{small}}}}}}}"
+    assert job("run gap.yaml --wait --profile ann", file).code == 0
+    [attempt] = job("attempts gap --json").json["attempts"]
+    of_task = ("logs", attempt["task"])
+    for words in (("job", "logs", "gap"), of_task, (*of_task, "--since=1h"), (*of_task, "--profile=ann")):
+        printed = synod(*words)
+        assert printed.code == 1 and printed.out.endswith("2000\n") and "incomplete" in printed.err, printed
+        assert synod(*words, "-n", "3").code == 0
+
+
 def test_waiting_for_cancelled_tasks_of_several_jobs_leaves_the_others(job):
     ids = [job("run idle.sh --count 2 --hold --id", "true").out.strip() for _ in range(2)]
     assert job(f"cancel {' '.join(ids)} --index 1 --wait").code == 0
