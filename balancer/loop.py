@@ -46,6 +46,7 @@ from journal.client import Journal, LeaseLost, OfferRejected
 from journal.client.reachability import delayed
 from journal.errors import JournalError, PermissionDenied
 from journal.offers import Offer, Put
+from journal.security.owner_ports import marked
 from journal.util.files import write_synced
 from journal.util.lazy import dataclass
 
@@ -105,6 +106,7 @@ class Balancing:
             self._exempt = frozenset((self.folder / EXEMPT).read_text(errors="replace").split())
         self._tunnels = Tunnels(self.feed.state, own_addresses, None)
         self._tunnelled: frozenset[str] = frozenset()
+        self._owner_ports = marked()
         self._wanted = Wanted((), {}, {}, ())
         self._learn()
 
@@ -145,7 +147,8 @@ class Balancing:
     def _learn(self) -> None:
         state = self.feed.state
         wanted = with_aliases(state, https.without_unissued(wanted_of(state), self._certificates.has))
-        wanted = reachable(with_set_aside(state, wanted, self._wanted, self.name))
+        wanted = with_set_aside(state, wanted, self._wanted, self.name)
+        wanted = reachable(wanted, self._owner_ports)
         machine = Machine(socket.gethostname(), own_addresses, source_for, self.name)
         self._tunnels = Tunnels(state, own_addresses, self._tunnels)
         self._tunnelled = self._read_routes()
@@ -186,7 +189,9 @@ class Balancing:
 
     async def _round(self) -> bool:
         """Come one step nearer to what is wanted; return whether that went without a fault."""
-        if self._holds.revision != self.feed.revision or self._tunnelled != self._read_routes():
+        owner_ports, self._owner_ports = self._owner_ports, marked()
+        is_machine_changed = owner_ports != self._owner_ports or self._tunnelled != self._read_routes()
+        if self._holds.revision != self.feed.revision or is_machine_changed:
             self._learn()
         troubles = list(self._wanted.troubles)
         offers: list[Offer] | None = None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
 from types import MappingProxyType
@@ -16,6 +16,7 @@ from cluster.records import Balancer, Listener, TargetGroup
 from cluster.records.balancing import IDLE_ATTRIBUTE, TCP_IDLE_ATTRIBUTE, TCP_PROTOCOLS, number_in
 from cluster.records.certificates import Certificate
 from cluster.state import ClusterState
+from journal.util.loopback import ip_of
 
 IDLE_S = 60
 TCP_IDLE_S = 350
@@ -110,18 +111,24 @@ def is_tcp(listener: Listener) -> bool:
     return listener.protocol in TCP_PROTOCOLS
 
 
-def reachable(wanted: Wanted) -> Wanted:
-    """Leave out targets that have no IP address and port. Agents report them, and HAProxy is told them."""
+def reachable(wanted: Wanted, owner_ports: Collection[int] = ()) -> Wanted:
+    """Leave out targets that have no IP address and port, and Synod's own ``owner_ports`` on loopback."""
     kept: dict[str, list[Target]] = {name: [] for name in wanted.targets}
     troubles = list(wanted.troubles)
     for name, targets in wanted.targets.items():
         for target in targets:
-            if (address := _canonical(target.address)) and 0 < target.port < 65_536:
-                kept[name].append(target._replace(address=address))
-            else:
+            address = _canonical(target.address)
+            if not (address and 0 < target.port < 65_536):
                 troubles.append(
                     f"group {name}: {target.address!r}, {target.port} is not an IP address and port"
                 )
+            elif target.port in owner_ports and ip_of(address).is_loopback:
+                troubles.append(
+                    f"group {name}: {address}, {target.port} is Synod's own port, where every client would"
+                    " count as the cluster's owner: deregister it, or use --tls require"
+                )
+            else:
+                kept[name].append(target._replace(address=address))
     return wanted._replace(targets=kept, troubles=tuple(troubles))
 
 

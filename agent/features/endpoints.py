@@ -23,7 +23,7 @@ class TaskMetadata(Feature):
         context, names = self.context, self.context.options.names
         if context.metadata_sockets:
             respond = answering(context.agent, names, context.stats, context.registration.attribute(ZONE))
-            door = Door(serves_strangers=True)  # tasks run as any user
+            door = Door(serves_strangers=True)  # tasks run as any user, and show their tokens
             await HttpServer(respond, context.log, LIMITS, door=door).serve(context.metadata_sockets)
 
 
@@ -57,4 +57,7 @@ class Monitoring(Feature):
             watched.metrics.append(partial(metrics_of, agent))
             watched.metrics.append(partial(usage_of, self.context.feature(Usage).sampler))
         if options.introspection != OFF:
-            await serve(agent, options.introspection, options.names, version(), self.context.log)
+            log, access = self.context.log, self.context.access
+            await serve(
+                agent, options.introspection, options.names, version(), log, access, watched.is_revoked
+            )

@@ -1,4 +1,8 @@
-"""Prepares an agent's directory for confined tasks. ``cluster.containers.confinement`` has the rules."""
+"""Closes an agent's directory, and prepares it for confined tasks (``cluster.containers.confinement``).
+
+The directory is the agent's alone (0700) until a process of another user comes. From then on anyone may pass
+through it (0711), and each entry is closed by itself.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
@@ -24,7 +29,9 @@ from journal.util.files import exists, is_symlink
 NOTE = "confined.json"
 """Exists while the agent is confined. Its modification time is when that began."""
 TENANTS_NOTE = "tenants.json"
-"""Exists once a tenant's process has come. From then on the directory is closed as with ``--confine``."""
+"""Exists once a tenant's process, or one with a ``user``, has come. It is then as with ``--confine``."""
+KEPT_OPEN_NOTE = "kept-open.json"
+"""Exists if the directory was open at an upgrade, and closing it would have cut off a task."""
 PRIVATE = ("streams", "logs")
 """Directories that are created on demand, and hold what other tasks wrote."""
 SEARCHABLE = ("tasks", "volumes")
@@ -60,32 +67,55 @@ def prepare(
 
 
 class Tenants(TaskHooks):
-    """Closes the agent's files to its tasks when the first tenant's task comes."""
+    """Closes the agent's files to other users, and lets such users' tasks get to their own."""
 
     def __init__(self, opened: AgentFolder, log: FilteringBoundLogger) -> None:
         self._opened, self._log = opened, log
         self._must_close = opened.identity.runtime != DOCKER and os.geteuid() == 0
+        self.unsafe: list[str] = []
+        """Why the directory stays open after ``resume``, with the remedy."""
 
     def resume(self) -> dict[str, str]:
-        """Close them now if one came earlier; return the attributes to register. Raises ``FolderError``."""
+        """Close them at a start; return the attributes to register. Raises ``FolderError``."""
         folder, identity = self._opened.path, self._opened.identity
         only_containers = {CONFINES: DOCKER} if DOCKER in identity.runtimes else {}
-        if not self._must_close:
-            return only_containers
+        may_confine = self._must_close
         try:
-            if exists(folder / TENANTS_NOTE):
-                with suppress(Unsupported):  # tenants' tasks wait for it
-                    self._close()
+            self._close_at_start()
+        except Unsupported as error:  # tenants' tasks wait for it
+            self.unsafe.append(f"other users can read {error.filename}: {error.strerror}")
         except OSError as error:
             raise FolderError(f"{error.filename or folder}: {error.strerror}") from error
+        if not may_confine:
+            return only_containers
         if _can_link_any_file():
             self._log.warning("agent.takes_no_tenants", why=_LINKS_UNPROTECTED)
             return only_containers
         return {CONFINES: identity.runtime}
 
     def before_write(self, local: LocalTask) -> None:
-        if local.task.confined and self._must_close:
+        if self._must_close and (local.task.confined or (_names_user(local) and not self.unsafe)):
             self._close()
+
+    def _close_at_start(self) -> None:
+        folder = self._opened.path
+        mode = folder.stat().st_mode
+        if self._must_close and exists(folder / TENANTS_NOTE):
+            self._close()
+        elif not mode & 0o066:
+            return
+        elif mode & stat.S_ISVTX:
+            self.unsafe.append(f"other users can read {folder}, which is shared: use another --dir")
+        elif self._must_close and (exists(folder / KEPT_OPEN_NOTE) or _has_switched_user(folder)):
+            write_json(str(folder / KEPT_OPEN_NOTE), {})
+            self.unsafe.append(
+                "other users can read its tasks' logs, because a process switched to another user by itself:"
+                f" give that task a `user`, delete {KEPT_OPEN_NOTE} in its --dir, and restart it"
+            )
+        elif self._must_close and any(map(_names_user, self._opened.tasks().values())):
+            self._close()
+        else:
+            folder.chmod(0o700)
 
     def _close(self) -> None:
         write_json(str(self._opened.path / TENANTS_NOTE), {})
@@ -100,6 +130,24 @@ def unconfined_specs(task: Path) -> Iterator[dict[str, Any]]:
         is_left = is_alive(process) if process else not exists(file.with_name("exit.json"))
         if is_left and spec.get("user") and spec["user"][0] != 0 and not spec.get("noNewPrivileges"):
             yield spec
+
+
+def _names_user(local: LocalTask) -> bool:
+    """Say whether a task has a process that may run as another user than the agent."""
+    is_sandbox = local.definition.sandbox is not None
+    return local.runtime != DOCKER and (is_sandbox or any(each.user for each in local.containers))
+
+
+def _has_switched_user(folder: Path) -> bool:
+    """Say whether a task that was started as root has a process of another user, as after ``gosu``."""
+    for file in (*folder.glob("tasks/*/*/process.json"), *folder.glob("tasks/*/*/restart.*/process.json")):
+        spec, recorded = read_json(file.with_name("spec.json")) or {}, read_json(file)
+        if recorded and is_alive(recorded) and not (spec.get("user") or [0])[0]:
+            with suppress(psutil.Error):
+                first = psutil.Process(recorded["pid"])
+                if any(each.uids().effective for each in (first, *first.children(recursive=True))):
+                    return True
+    return False
 
 
 def _can_link_any_file() -> bool:

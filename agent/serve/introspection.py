@@ -2,7 +2,7 @@
 
 ``/v1/metadata`` says who it is, ``/v1/tasks`` what it runs; ``?taskarn=`` (or the task's id) and
 ``?dockerid=`` (a container's id at its runtime, or its beginning) pick one task. It tells, and changes
-nothing; it listens on this machine only, unless told otherwise.
+nothing; it serves root and the agent's own user, and callers with a reader's certificate.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import json
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from http import HTTPStatus
 from typing import Any
 
@@ -22,8 +22,12 @@ from agent.decide.lifecycle import essential_end, states_of
 from agent.decide.model import LocalTask
 from agent.decide.statuses import task_status
 from cluster.records import ContainerStatus, DesiredStatus, TaskStatus
-from journal.http import HttpServer, Page, Reply, Request, by_path, listeners
+from journal.http import Door, HttpServer, Page, Reply, Request, by_path, listeners
+from journal.http.readers import for_readers
 from journal.program.monitoring import LISTEN_AGAIN_S
+from journal.security.access import Access
+from journal.security.credentials import Tls
+from journal.security.policy import Caller
 from journal.util.lazy import dataclass
 
 OFF = "off"
@@ -68,7 +72,15 @@ def pages(agent: Agent, names: Names, version: str) -> dict[str, Page]:
     return {"/v1/metadata": metadata, "/v1/tasks": tasks}
 
 
-async def serve(agent: Agent, listen: str, names: Names, version: str, log: FilteringBoundLogger) -> None:
+async def serve(
+    agent: Agent,
+    listen: str,
+    names: Names,
+    version: str,
+    log: FilteringBoundLogger,
+    access: Access | None,
+    is_revoked: Callable[[Caller], Awaitable[bool]],
+) -> None:
     """Serve until cancelled, once the machine has that address. Without the port, the agent goes on."""
     is_logged = False
     while True:
@@ -83,7 +95,14 @@ async def serve(agent: Agent, listen: str, names: Names, version: str, log: Filt
         is_logged = True
         await trio.sleep(LISTEN_AGAIN_S)
     log.info("introspection.listening", port=sockets[0].socket.getsockname()[1])
-    await HttpServer(by_path(pages(agent, names, version)), log).serve(sockets)
+    if (
+        access is not None and access.tls is Tls.REQUIRE
+    ):  # ECS's tools, which run as root, have no certificate
+        access = access._replace(tls=Tls.LOCAL)
+    respond = for_readers(
+        by_path(pages(agent, names, version)), access.tls if access else Tls.OFF, is_revoked
+    )
+    await HttpServer(respond, log, door=Door(access)).serve(sockets)
 
 
 def status_now(agent: Agent, local: LocalTask) -> tuple[TaskStatus, bool]:

@@ -22,6 +22,7 @@ from journal.http import Door, HttpServer, Limits, Reply, Request, Respond, text
 from journal.security.access import Access
 from journal.security.audit import Audit
 from journal.security.identity import Role
+from journal.security.owner import owner_of_nodes
 
 AUDIT = "audit.log"
 """In the agent's folder."""
@@ -61,7 +62,9 @@ class Port:
         """Serve until cancelled."""
         if not sockets:
             return
-        door = Door(self._access, self._revoked.has)
+        # An agent often runs as root beside a cluster of another user, whose API reads its logs.
+        nodes = () if self._access else journal.endpoints
+        door = Door(self._access, self._revoked.has, cluster_owner=partial(owner_of_nodes, nodes))
         async with trio.open_nursery() as nursery:
             if self._access is not None:
                 log = partial(self._log.warning, "revoked.unknown")

@@ -1,7 +1,7 @@
 """The HTTP server that every process uses, for monitoring endpoints and for the API.
 
 ``messages`` defines requests and responses. PURE. ``server`` serves them, using h11 and trio. ``door``
-accepts connections, with TLS or in plaintext.
+accepts connections, with TLS or in plaintext. ``readers`` guards monitoring pages.
 """
 
 from journal.http.door import Door

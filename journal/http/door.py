@@ -13,7 +13,7 @@ from journal.http.messages import Request
 from journal.security.access import Access
 from journal.security.alerts import AlertSendingSSLObject
 from journal.security.credentials import Credentials, CredentialsUnusable, caller_of
-from journal.security.owner import PROBES, why_stranger
+from journal.security.owner import PROBES, trusts_owner, why_stranger
 from journal.security.policy import Caller
 from journal.util.endpoints import host_of
 
@@ -28,7 +28,7 @@ class Door:
     A renewed certificate is used at once. ``is_revoked`` checks a caller's certificate. With
     ``allows_plain``, plaintext HTTP is served to any address, regardless of ``access``. With
     ``serves_strangers``, other users than the owner (``journal.security.owner``) reach the handler too, which
-    must authenticate them itself.
+    must authenticate them itself. The user that ``cluster_owner`` returns counts as the owner too.
     """
 
     def __init__(
@@ -38,8 +38,10 @@ class Door:
         *,
         allows_plain: bool = False,
         serves_strangers: bool = False,
+        cluster_owner: Callable[[], int | None] = lambda: None,
     ) -> None:
         self._serves_strangers = serves_strangers
+        self._cluster_owner = cluster_owner
         self._allows_plain = allows_plain
         self._access = access
         self._is_revoked = is_revoked
@@ -85,7 +87,11 @@ class Door:
         """Return why a request is refused because of the user who sent it, or "" if it may be served."""
         if self._serves_strangers or request.path in PROBES:
             return ""
-        return why_stranger(request.caller, self._access)
+        why, uid = why_stranger(request.caller, self._access), request.caller.uid
+        return "" if why and uid is not None and uid == self._cluster_owner() else why
+
+    def trusts_owner(self, *, is_loopback_port: bool) -> bool:
+        return trusts_owner(self._access, is_loopback_port=is_loopback_port)
 
     def _load_context(self) -> ssl.SSLContext:
         context = self._credentials.server_context()

@@ -12,7 +12,7 @@ One port serves both TLS and plaintext (``door``).
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -24,6 +24,7 @@ from structlog.typing import FilteringBoundLogger
 from journal.http.door import Door
 from journal.http.messages import Reply, Request, Respond, text
 from journal.security.owner import with_user
+from journal.security.owner_ports import mark
 from journal.security.policy import Caller
 from journal.util.endpoints import host_port
 from journal.util.lazy import dataclass
@@ -129,6 +130,15 @@ class HttpServer:
     async def serve(self, sockets: list[trio.SocketListener], stop: trio.Event | None = None) -> None:
         """Serve until cancelled, or until ``stop`` is set; then give requests ``graceful_s`` to finish."""
         is_loopback = all(ip_of(each.socket.getsockname()[0]).is_loopback for each in sockets)
+        with ExitStack() as marks:
+            if self._door.trusts_owner(is_loopback_port=is_loopback):
+                for each in sockets:
+                    marks.enter_context(mark(each.socket.getsockname()[1]))
+            await self._accept(sockets, stop, is_loopback=is_loopback)
+
+    async def _accept(
+        self, sockets: list[trio.SocketListener], stop: trio.Event | None, *, is_loopback: bool
+    ) -> None:
         async with trio.open_nursery() as connections:
             async with trio.open_nursery() as accepting:
                 listen = partial(trio.serve_listeners, handler_nursery=connections)

@@ -3,6 +3,8 @@
 Releases up to 1.1.0 served any address. So that an upgrade stops no process, a data directory of theirs stays
 open if its process listens beyond loopback at the first start since. Every start records the outcome in the
 directory. One that was closed once, such as by an identity, never opens again by itself.
+
+Likewise, such a node on loopback keeps serving all users of its machine.
 """
 
 from __future__ import annotations
@@ -17,12 +19,16 @@ from journal.util.endpoints import host_port
 from journal.util.files import exists, write_synced
 
 EXPOSURE = "exposure"
-"""The file in a data directory that holds ``CLOSED`` or ``KEPT_OPEN``."""
-CLOSED, KEPT_OPEN = b"closed\n", b"kept open\n"
+"""The file in a data directory that holds one of these."""
+CLOSED, KEPT_OPEN, KEPT_SHARED = b"closed\n", b"kept open\n", b"kept open to local users\n"
 GUIDE = "docs/guides/security.md"
 OPEN_BY_NAME = f"--tls off serves other machines without authentication: give it an identity ({GUIDE})"
 OPEN_SINCE_UPGRADE = (
     f"it serves other machines without authentication, as before its upgrade: give it an identity ({GUIDE})"
+)
+SHARED_SINCE_UPGRADE = (
+    "it serves every user of its machine, as before its upgrade: write `closed` to the file `exposure` in its"
+    " --dir, and restart it"
 )
 TLS_ALLOW = f"--tls allow accepts peers without a certificate: omit it once all have identities ({GUIDE})"
 
@@ -51,11 +57,33 @@ class Exposure(NamedTuple):
     def record(self) -> list[str]:
         """Record in the data directory whether it stays open; return the unsafe settings. After ``check``."""
         is_public = bool(self._public())
+        if self.stays_shared():
+            return [SHARED_SINCE_UPGRADE]
         if self.state_file is not None:
             record_exposure(self.state_file.parent, KEPT_OPEN if is_public and not self.is_open else CLOSED)
         if is_public:
             return [OPEN_BY_NAME if self.is_open else OPEN_SINCE_UPGRADE]
         return [TLS_ALLOW] if self.tls == "allow" else []
+
+    def keep_shared(self) -> None:
+        """At a node's first start since its upgrade, note that other users' programs may rely on it."""
+        if (
+            self.state_file is not None
+            and self._trusts_loopback()
+            and exists(self.state_file)
+            and not exists(self.state_file.with_name(EXPOSURE))
+        ):
+            record_exposure(self.state_file.parent, KEPT_SHARED)
+
+    def stays_shared(self) -> bool:
+        """Return whether all users of the machine count as its owner."""
+        with suppress(OSError):
+            if self.state_file is not None and self._trusts_loopback():
+                return self.state_file.with_name(EXPOSURE).read_bytes() == KEPT_SHARED
+        return False
+
+    def _trusts_loopback(self) -> bool:
+        return self.tls in ("off", "local") and not self._public()
 
     def _public(self) -> list[str]:
         """Return the names of the listeners that would serve other machines without authentication."""

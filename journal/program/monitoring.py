@@ -13,6 +13,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from importlib import metadata
 from typing import TYPE_CHECKING
@@ -21,19 +22,23 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from journal.client.reachability import ReachabilityMonitor
+from journal.errors import JournalError
 from journal.http import Door, HttpServer, Reply, Request, by_path, listeners, text
 from journal.model.heartbeats import LATEST_LEVEL, Heartbeat, abridged
 from journal.program.clock import Clock
 from journal.program.process import free_cycles
+from journal.security.records import is_revoked, revoked_key
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from journal.client import Journal
     from journal.security.credentials import Credentials
+    from journal.security.policy import Caller
 
 LISTEN_AGAIN_S = 5.0
 """Retry interval for a port that is in use."""
+REVOCATION_CACHE_S, REVOCATION_TIMEOUT_S = 60.0, 1.0
 ALWAYS_LISTED = ("scheduler", "api")
 """Programs whose absence ``synod status`` reports."""
 
@@ -68,6 +73,8 @@ class Monitoring:
         self._rounds: dict[str, float] = {}
         """Time at which each control loop last completed a pass."""
         self._info = {"program": program, "name": name, "version": version()}
+        self._revocations: dict[bytes, tuple[bytes | None, float]] = {}
+        """For each reader's revocation key: its value, and when to read it again."""
         self._log = log
         self._journal: Journal | None = None
         self._started = trio.current_time()
@@ -113,6 +120,19 @@ class Monitoring:
                 await trio.sleep(LISTEN_AGAIN_S)
         self._log.info("http.listening", listen=listen)
         await HttpServer(by_path(pages), self._log, door=door).serve(sockets)
+
+    async def is_revoked(self, caller: Caller) -> bool:
+        """Return whether a caller's certificate is revoked; while the journal is away, as last read."""
+        if caller.identity is None:
+            return False
+        key, now = revoked_key(caller.identity.short), trio.current_time()
+        value, due = self._revocations.get(key, (None, now))
+        if self._journal is not None and now >= due:
+            with suppress(JournalError):
+                record = await self._journal.get(key, timeout_s=REVOCATION_TIMEOUT_S)
+                value, due = record.value if record else None, now + REVOCATION_CACHE_S
+            self._revocations[key] = value, due
+        return is_revoked({key: value}.get, caller.identity, caller.serial)
 
     def rounds_of(self, loop: str) -> Callable[[], None]:
         """Return the callback that a control loop calls after each successful pass."""

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.core import GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from journal.http import Page, Reply, Request, text
+from journal.http import Page, Reply, Request, Respond, by_path, text
+from journal.http.readers import for_readers
 from journal.program.metric_families import (
     add,
     counter,
@@ -26,6 +27,10 @@ from journal.program.metric_families import (
     page,
 )
 from journal.program.monitoring import version
+from journal.security.access import Access
+from journal.security.credentials import Tls
+from journal.security.policy import Caller
+from journal.security.records import is_revoked
 from journal.status import ALARMS, WRITE_STUCK_S, NodeStatus
 
 if TYPE_CHECKING:
@@ -213,6 +218,19 @@ def _state(node: Node, status: NodeStatus) -> Iterator[Metric]:
     if status.disk_free_bytes is not None:
         family.add_metric((), status.disk_free_bytes)
     yield family
+
+
+def handler_of(node: Node, access: Access | None) -> Respond:
+    """Return the handler of a node's monitoring port."""
+
+    def read(key: bytes) -> bytes | None:
+        record = node.space.get(key)
+        return record.value if record is not None else None
+
+    async def is_caller_revoked(caller: Caller) -> bool:
+        return caller.identity is not None and is_revoked(read, caller.identity, caller.serial)
+
+    return for_readers(by_path(pages(node)), access.tls if access else Tls.OFF, is_caller_revoked)
 
 
 def pages(node: Node) -> dict[str, Page]:

@@ -7,6 +7,7 @@
 ``credentials``  an identity's directory (key, certificate, trusted CAs) and its TLS contexts
 ``access``       a program's connection security: plaintext, or TLS with an identity
 ``owner``        the rule for callers without an identity; ``socket_users`` finds their user
+``owner_ports``  marks the ports that trust their owner, for balancers
 ``alerts``       makes a TLS server send its alert when a handshake fails
 ``authority``    the certificate authority (CA); ``registrar`` issues certificates with it
 ``keyring``      the CA keys on the nodes' disks

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Iterable
+from contextlib import suppress
 
 from journal.security.access import Access
 from journal.security.policy import Caller
-from journal.security.socket_users import Connected, peer_uid
+from journal.security.socket_users import Connected, listener_uid, peer_uid
+from journal.util.endpoints import host_port
 from journal.util.loopback import ip_of, is_loopback
 
 PROBES = frozenset({"/livez", "/readyz", "/health"})
@@ -25,6 +28,15 @@ def resolves_to_loopback(host: str) -> bool:
     return all(ip_of(address).is_loopback for address in addresses_of(host))
 
 
+def owner_of_nodes(endpoints: Iterable[str]) -> int | None:
+    """Return the user who runs these nodes on loopback; None if there is none, or more than one."""
+    uids: set[int | None] = set()
+    for host, port in map(host_port, endpoints):
+        with suppress(OSError):
+            uids |= {listener_uid((address, port)) for address in addresses_of(host)} - {None}
+    return uids.pop() if len(uids) == 1 else None
+
+
 def with_user(caller: Caller, connection: Connected, *, is_at_loopback_port: bool) -> Caller:
     """Return the caller of a new connection, with its user if it has no identity."""
     if caller.identity is not None:
@@ -40,7 +52,7 @@ def why_not_owner(caller: Caller) -> str:
     if caller.uid is not None:
         found = f"uid {caller.uid}"
     elif is_loopback(caller.address):
-        found = "a proxy, or a connection whose user the kernel does not know"
+        found = "a connection whose user the kernel does not know"
     else:
         found = "another machine"
     expected = f"uid {owner} and root" if owner else "root"
@@ -52,5 +64,10 @@ def why_stranger(caller: Caller, access: Access | None) -> str:
 
     A listener without an identity that other machines can reach is open to all, so also to local users.
     """
-    is_owners_only = caller.is_at_loopback_port if access is None else access.tls == "local"
+    is_owners_only = trusts_owner(access, is_loopback_port=caller.is_at_loopback_port)
     return why_not_owner(caller) if is_owners_only and not caller.is_tls else ""
+
+
+def trusts_owner(access: Access | None, *, is_loopback_port: bool) -> bool:
+    """Return whether a listener serves its owner without authentication, and nobody else."""
+    return is_loopback_port if access is None else access.tls == "local"

@@ -17,7 +17,7 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from journal.util.loopback import RELAY_SOURCE, ip_of
+from journal.util.loopback import ip_of
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST = 4, 20, 1
 _ALL_STATES = _NO_COOKIE = 0xFFFF_FFFF
@@ -25,6 +25,7 @@ _REQUEST = struct.Struct("=IHHII BBxxI 36s III")
 """``nlmsghdr`` and ``inet_diag_req_v2``."""
 _RESPONSE = struct.Struct("=4xH10x xB2x 48x 12xII")
 """From ``nlmsghdr`` and ``inet_diag_msg``: the message type, and the socket's state, uid and inode."""
+_LISTEN = 10
 _CONNECTED = frozenset({1, 4, 5})
 """ESTABLISHED, and FIN_WAIT1 and FIN_WAIT2 for a client that has only finished sending."""
 
@@ -61,15 +62,22 @@ def peer_uid(connection: Connected) -> int | None:
 def uid_at(client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """Return the user whose socket at ``client`` is connected to ``server``.
 
-    None: there is no such open socket, the client is not on loopback, or it relays for somebody else.
+    None: there is no such open socket, or the client is not on loopback.
     """
     near, far = _End(ip_of(server[0]), server[1]), _End(ip_of(client[0]), client[1])
-    if not far.ip.is_loopback or far.ip.version != near.ip.version or str(far.ip) == RELAY_SOURCE:
+    if not far.ip.is_loopback or far.ip.version != near.ip.version:
         return None
     opened = _from_sock_diag(far, near)
     if opened is None and _from_sock_diag(near, far) is None:  # it does not even know our own socket
         opened = _from_proc(far, near)
     return opened.uid if opened is not None and opened.inode and opened.state in _CONNECTED else None
+
+
+def listener_uid(address: tuple[str, int]) -> int | None:
+    """Return the user who listens at a loopback IP address; None if unknown."""
+    end = _End(ip_of(address[0]), address[1])
+    listener = _from_sock_diag(end, end._replace(port=0)) if end.ip.is_loopback else None
+    return listener.uid if listener is not None and listener.state == _LISTEN else None
 
 
 def _from_sock_diag(local: _End, remote: _End) -> _Socket | None:

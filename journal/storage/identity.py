@@ -207,7 +207,7 @@ def identity_write(identity: Identity) -> Write:
 
 def _make_folder(path: Path) -> None:
     """Create the directory, inaccessible to other users, and fsync its parent."""
-    path.mkdir(parents=True, exist_ok=True)
+    path.mkdir(0o700, parents=True, exist_ok=True)
     with suppress(PermissionError):  # owned by another user: keep the mode that they chose
         path.chmod(path.stat().st_mode & 0o7770)  # tasks may run as other users on this machine
     sync_path(path.parent)

@@ -6,9 +6,6 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from journal.util.endpoints import host_of
 
-RELAY_SOURCE = "127.0.0.254"
-"""The source address of a proxy's connections over loopback. Its user is not that of the proxy's clients."""
-
 
 def ip_of(host: str) -> IPv4Address | IPv6Address:
     """Parse a socket's IP address; an IPv4-mapped one becomes IPv4. Raises ``ValueError``."""

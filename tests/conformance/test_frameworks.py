@@ -53,6 +53,7 @@ def site():
         cluster.start()
         cluster.wait_ready(DEADLINE_S)
         plan_dialect(cluster, "mesos", True, [mesos], None)
+        cluster.set_extra("mesos", [*cluster.extra("mesos"), "--auth", "allow"])  # dpark runs as `nobody`
         plan_dialect(cluster, "marathon", True, [marathon], None)
         cluster.start_extras()
         endpoints = ("--endpoints", ",".join(cluster.endpoints))

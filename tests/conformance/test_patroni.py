@@ -11,6 +11,9 @@ import pytest
 
 from journal import sync
 from journal.security.credentials import OWN, TRUSTED
+from journal.security.grants import Grant
+from journal.security.identity import identity
+from synod.local.identities import provide
 from synod.machine.plan import NODE_PORT
 from tests.conformance.clients import program
 from tests.conformance.postgres import Server
@@ -19,11 +22,17 @@ from tests.hosts.sites import create, restore
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.machine.test_machines import installed
 
+TLS = {"protocol": "https", "cacert": TRUSTED, "cert": OWN, "key": OWN}
+
 
 @pytest.mark.client("patroni")
 def test_patroni_fails_postgresql_over(stage):
+    certificate = stage.cluster.identity("shop")  # it runs as another user than the nodes
+    provide(certificate, identity(stage.cluster.cluster_id, "app", "shop", Grant((b"/service/shop/",))))
+    files = {name: (certificate / name).read_text() for name in (TRUSTED, OWN)}
+
     def start(name):
-        server = Server("/usr/bin/patroni", "shop", name, {"hosts": stage.cluster.endpoints})
+        server = Server("/usr/bin/patroni", "shop", name, {"hosts": stage.cluster.endpoints, **TLS}, files)
         return stack.enter_context(closing(server))
 
     with ExitStack() as stack:
@@ -58,7 +67,7 @@ class Application:
         token = machines[0].ok(f"synod token create app {grant} --json").json["token"]
         endpoints = [f"{machine.address}:{NODE_PORT}" for machine in machines]
         host.ok(f"synod join {token} --endpoints {','.join(endpoints)} --dir {self.identity}")
-        self.etcd3 = {"hosts": endpoints, "protocol": "https", "cacert": TRUSTED, "cert": OWN, "key": OWN}
+        self.etcd3 = {"hosts": endpoints, **TLS}
         files = {name: (self.identity / name).read_text() for name in (TRUSTED, OWN)}
         self.servers = []
         for name in (f"{scope}-1", f"{scope}-2"):

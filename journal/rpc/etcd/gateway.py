@@ -100,6 +100,8 @@ class Etcd(Api):
 
     async def respond(self, request: Request) -> Reply:
         if request.path == "/version":
+            if request.caller.is_tls and request.caller.identity is None:
+                return text("only probes are served without a client certificate", HTTPStatus.FORBIDDEN)
             return json_reply({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})
         if request.path in ("/livez", "/readyz"):
             why = self.backend.node.not_ready() if request.path == "/readyz" else ""

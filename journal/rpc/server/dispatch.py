@@ -114,6 +114,7 @@ class Dispatcher:
         peers: Peers,
         listener: Listener | None = None,
         http1: Http1 | None = None,
+        serves_all_users: bool = False,
     ) -> None:
         """``handlers``: the unary methods, except SubmitOnce. ``health``: returns a service's serving
         status, or None if it is unknown. ``listener``: None if the node serves only plaintext.
@@ -138,7 +139,7 @@ class Dispatcher:
         self._peers = peers
         self._listener = listener
         self._http1 = http1
-        self._refusal = listener.refusal if listener is not None else partial(why_stranger, access=None)
+        self._serves_all_users = serves_all_users
         if http1 is not None:
             http1.refusal = self._refusal
         self._unauthenticated = UnauthenticatedConnections()
@@ -236,6 +237,12 @@ class Dispatcher:
             connection.abort()
 
     # -- callbacks from connections ---------------------------------------------------------------
+
+    def _refusal(self, caller: Caller) -> str:
+        """Return the reason to reject all of a caller's requests, or an empty string to admit it."""
+        if self._serves_all_users and caller.uid is not None:
+            caller = caller._replace(uid=0)
+        return self._listener.refusal(caller) if self._listener is not None else why_stranger(caller, None)
 
     def opened(self, connection: ServedConnection) -> bool:
         if self._is_closing:

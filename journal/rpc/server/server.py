@@ -13,7 +13,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -48,9 +48,11 @@ from journal.security.access import Access
 from journal.security.authority import LIFE
 from journal.security.credentials import Tls
 from journal.security.keyring import Keyring
+from journal.security.owner import resolves_to_loopback, trusts_owner
+from journal.security.owner_ports import mark
 from journal.security.policy import Caller
 from journal.security.registrar import Registrar
-from journal.util.endpoints import host_port
+from journal.util.endpoints import host_of, host_port
 from journal.util.transports import GRPCIO
 
 if TYPE_CHECKING:
@@ -80,19 +82,22 @@ class Server:
         vault: Path | None = None,
         certificate_life: timedelta = LIFE,
         restored_from: str = "",
+        serves_all_users: bool = False,
     ) -> None:
         """``listen`` is ``host:port``; port 0 picks a free one, available as ``port``. ``direct_listen``:
         the same for the direct port, available as ``direct_port``; empty disables it.
-        ``access``: the node's credentials and TLS mode; None admits every caller, in plaintext.
+        ``access``: the node's credentials and TLS mode; None: plaintext only.
         ``vault``: the directory with the keys that encrypt secrets, if any.
         ``certificate_life``: the validity period of certificates issued on join or renewal.
         ``restored_from``: the cluster from whose snapshot the data directory was restored, if any.
+        ``serves_all_users``: every user of this machine counts as its owner.
 
         Like all methods here, it must be called from asyncio.
         """
         self._node = node
         self._vault = vault
         self._restored_from = restored_from
+        self._serves_all_users = serves_all_users
         self._transport = transport
         self._listen = listen
         self._log = log
@@ -105,6 +110,7 @@ class Server:
         self._direct_listen = direct_listen
         self._dispatcher: Dispatcher | None = None
         self._http1: Http1 | None = None
+        self._marks = ExitStack()
         self.port = 0
         self.direct_port = 0
         self.unsafe: list[str] = []
@@ -158,6 +164,7 @@ class Server:
             peers=peers,
             listener=listener,
             http1=self._http1,
+            serves_all_users=self._serves_all_users,
         )
         _check_listen(self._listen)
         if self._direct_listen:
@@ -181,7 +188,11 @@ class Server:
         """Listen on an address and return its port number. Raises ``ListenFailed``."""
         assert self._dispatcher is not None
         try:
-            return await self._dispatcher.listen(port, *_check_listen(listen))
+            number = await self._dispatcher.listen(port, *_check_listen(listen))
+            is_loopback = resolves_to_loopback(host_of(listen))
+            if not self._serves_all_users and trusts_owner(self._access, is_loopback_port=is_loopback):
+                self._marks.enter_context(mark(number))
+            return number
         except OSError as error:
             raise ListenFailed(f"cannot listen on {listen}: {error}") from None
 
@@ -207,6 +218,7 @@ class Server:
         await self._transport.aclose()
         if self._dispatcher is not None:
             await self._dispatcher.aclose()
+        self._marks.close()
 
     # -- health ---------------------------------------------------------------------------
 

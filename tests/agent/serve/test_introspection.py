@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 from urllib.parse import urlencode
 
 import httpx
@@ -114,7 +115,9 @@ async def test_it_is_served_over_http_and_a_taken_port_harms_nobody(
         agent = (await here.start_agent(memory_runtime())).agent
         with trio.fail_after(20):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(serve, agent, "127.0.0.1:0", NAMES, "1.2", log)
+                nursery.start_soon(
+                    serve, agent, "127.0.0.1:0", NAMES, "1.2", log, None, AsyncMock(return_value=False)
+                )
                 while not said.entries:  # noqa: ASYNC110
                     await trio.sleep(0.01)
                 port = said.entries[0]["port"]
@@ -122,7 +125,7 @@ async def test_it_is_served_over_http_and_a_taken_port_harms_nobody(
                     assert (await client.get("/v1/tasks")).json() == {"Tasks": []}
                     assert (await client.get("/v1/tasks", params={"taskarn": "a/b"})).status_code == 404
                     assert (await client.get("/else")).status_code == 404
-                await serve(agent, f"127.0.0.1:{port}", NAMES, "1.2", log)
+                await serve(agent, f"127.0.0.1:{port}", NAMES, "1.2", log, None, AsyncMock())
                 nursery.cancel_scope.cancel()
     assert [each["event"] for each in said.entries] == [
         "introspection.listening",
@@ -138,5 +141,5 @@ async def test_what_cannot_be_listened_on_is_told(
     log = structlog.wrap_logger(None, processors=[said])
     async with world(tmp_path) as here:
         agent = (await here.start_agent(memory_runtime())).agent
-        await serve(agent, listen, NAMES, "1.2", log)
+        await serve(agent, listen, NAMES, "1.2", log, None, AsyncMock())
     assert said.entries[0]["event"] == "introspection.unavailable"

@@ -143,7 +143,8 @@ def test_into_a_task_from_another_machine(cluster: Cluster) -> None:
     assert who == {"operator/ann"} and "hello" not in (cluster.agent_folder / "audit.log").read_text()
 
     trusted = f"{cluster.identity('node', '1')}/trusted.pem"
-    curl = ["curl", "-sS", "--cacert", trusted, f"https://{cluster.http}/metrics"]
+    reader = f"{cluster.identity('reader', 'prometheus')}/identity.pem"
+    curl = ["curl", "-sS", "--cacert", trusted, "--cert", reader, f"https://{cluster.http}/metrics"]
     assert b"synod_" in subprocess.run(curl, capture_output=True, check=True).stdout
     assert cluster.ask("stop", "--wait", task)[0] == 0
 

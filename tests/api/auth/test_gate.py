@@ -226,7 +226,7 @@ async def test_local_needs_no_key_only_from_the_owner() -> None:
     assert world.seen == ["arn:aws:iam::123456789012:root"] * 2
     assert "does not match" in await world.ask(signed(secret="any", address=HERE))
     assert "UnrecognizedClientException" in await world.ask(signed(key="any", secret="any"))
-    for uid, reason in (4_242, "not uid 4242"), (None, "not a proxy"):
+    for uid, reason in (4_242, "not uid 4242"), (None, "the kernel does not know"):
         stranger = Caller(address=HERE, uid=uid)
         assert reason in await world.ask(replace(bare, caller=stranger))
         assert reason in await world.ask(replace(signed(key="any", secret="any"), caller=stranger))

@@ -17,11 +17,14 @@ from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls, host_name_of
 from journal.security.identity import Role, identity
+from journal.security.owner import owner_of_nodes
+from journal.security.owner_ports import marked
 from journal.security.policy import Caller
 from journal.util.loopback import is_loopback
 from tests.journal.rpc.harness import Log
 from tests.journal.security.identities import made
 from tests.support.journal.http import GOOD, said
+from tests.support.other_user import NOBODY, socket_of
 
 
 async def who(request: Request) -> Reply:
@@ -49,6 +52,35 @@ async def get_over_tls(port: int, context: ssl.SSLContext, name: str = host_name
     async with trio.SSLStream(connection, context, server_hostname=name) as stream:
         await stream.send_all(GOOD)
         return (await stream.receive_some(4096)).decode()
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("cluster_owner", [None, NOBODY])
+async def test_a_port_on_loopback_serves_another_user_only_probes(cluster_owner: int | None) -> None:
+    async def status_line(port: int, path: str) -> str:
+        connection = trio.socket.from_stdlib_socket(socket_of(NOBODY))
+        await connection.connect(("127.0.0.1", port))
+        async with trio.SocketStream(connection) as stream:
+            await stream.send_all(f"GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode())
+            return (await stream.receive_some()).decode().partition("\r")[0]
+
+    async with serving(Door(cluster_owner=lambda: cluster_owner)) as port:
+        assert ("200" if cluster_owner else "403") in await status_line(port, "/metrics")
+        assert "200" in await status_line(port, "/readyz")
+        assert port in marked()
+    assert port not in marked()
+
+
+@pytest.mark.system
+def test_the_clusters_owner_is_the_one_user_who_runs_its_nodes() -> None:
+    with socket_of(NOBODY) as theirs, socket_of(0) as roots, socket_of(0) as down:
+        for each in theirs, roots, down:
+            each.bind(("127.0.0.1", 0))
+        theirs.listen()
+        roots.listen()
+        first, second, third = (f"localhost:{each.getsockname()[1]}" for each in (theirs, roots, down))
+        assert owner_of_nodes([first, third]) == NOBODY
+        assert owner_of_nodes([first, second]) is None
 
 
 @pytest.mark.system

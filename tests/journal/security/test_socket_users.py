@@ -11,7 +11,6 @@ import pytest
 
 from journal.security import socket_users
 from journal.security.socket_users import peer_uid, uid_at
-from journal.util.loopback import RELAY_SOURCE
 from tests.support.other_user import NOBODY, socket_of
 
 OWN = os.geteuid()
@@ -24,15 +23,13 @@ def source(request, monkeypatch):
 
 
 @contextmanager
-def connected(uid=OWN, listen="127.0.0.1", call="127.0.0.1", source=""):
+def connected(uid=OWN, listen="127.0.0.1", call="127.0.0.1"):
     """Yield the client's socket and the server's."""
     is_dual = listen == "::"
     with (
         socket.create_server((listen, 0), family=family_of(listen), dualstack_ipv6=is_dual) as listener,
         socket_of(uid, family_of(call)) as client,
     ):
-        if source:
-            client.bind((source, 0))
         client.connect((call, listener.getsockname()[1]))
         with listener.accept()[0] as accepted:
             yield client, accepted
@@ -73,8 +70,3 @@ def test_a_closed_socket_has_no_user_although_its_request_can_still_be_read(is_r
 def test_a_listener_at_the_clients_address_is_not_the_client():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         assert uid_at(listener.getsockname(), ("127.0.0.1", 9)) is None
-
-
-def test_a_proxy_has_no_user():
-    with connected(source=RELAY_SOURCE) as (_client, accepted):
-        assert peer_uid(accepted) is None

@@ -4,8 +4,17 @@ from contextlib import contextmanager
 
 import pytest
 
-from journal.program.exposure import EXPOSURE, OPEN_BY_NAME, OPEN_SINCE_UPGRADE, TLS_ALLOW, Exposure, named
+from journal.program.exposure import (
+    EXPOSURE,
+    OPEN_BY_NAME,
+    OPEN_SINCE_UPGRADE,
+    SHARED_SINCE_UPGRADE,
+    TLS_ALLOW,
+    Exposure,
+    named,
+)
 from journal.program.node import ROLES_WARN
+from synod.local.private import close_files
 from synod.local.state import free_ports
 from tests.synod.cli.conftest import synod_alone, synod_process
 
@@ -61,6 +70,24 @@ def test_a_new_directory_does_not_open_at_its_second_start(tmp_path, address):
     assert start(tmp_path, address) == []
     with pytest.raises(ValueError, match="has no identity"):
         start(tmp_path)
+
+
+def test_only_an_older_node_keeps_serving_all_local_users(tmp_path):
+    def start_node(folder, tls="off"):
+        exposure = Exposure(named("--listen", "127.0.0.1:1"), tls, False, folder / "CURRENT")
+        exposure.keep_shared()
+        (folder / "CURRENT").touch()
+        return exposure.record(), exposure.stays_shared()
+
+    new, older, local = (tmp_path / name for name in ("new", "older", "node-1"))
+    for folder in new, older, local:
+        folder.mkdir()
+    for folder in older, local:
+        (folder / "CURRENT").touch()
+    close_files(tmp_path)  # as `synod up` does
+    assert start_node(new) == start_node(new) == start_node(local) == ([], False)
+    assert start_node(older) == start_node(older) == ([SHARED_SINCE_UPGRADE], True)
+    assert start_node(older, "require") == start_node(older) == ([], False)
 
 
 def test_status_names_a_node_that_was_opened_by_name_or_kept_open(synod, tmp_path):

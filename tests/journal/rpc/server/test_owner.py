@@ -14,6 +14,7 @@ from journal.rpc import methods
 from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
+from journal.security.owner_ports import marked
 from tests.journal.rpc.harness import CLUSTER, guest, on_both, served
 from tests.journal.rpc.secure import made
 from tests.support.other_user import NOBODY, socket_of
@@ -64,6 +65,7 @@ def test_another_user_is_refused_even_from_the_port_that_the_owner_just_used():
                 assert error == ""
                 error, _ = await trio.to_thread.run_sync(call, NOBODY, port, source_port)
                 assert REFUSAL in error
+                assert port in marked()
 
     run()
 
