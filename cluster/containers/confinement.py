@@ -29,6 +29,8 @@ SINCE = "synod.confined.since"
 """Seconds since the epoch, by the agent's clock. Tasks that started earlier are not confined."""
 CONFINES = "synod.confines-tasks"
 """The attribute of an instance whose agent can confine single tasks: the runtimes in which it can."""
+AS_OWNER = "synod.runs-as-owner"
+"""The attribute of an instance of ``synod up`` whose unconfined tasks have the account that owns all keys."""
 
 NOBODY = frozenset({"nobody", "nobody:nobody", "nobody:nogroup", "65534", "65534:65534"})
 CAPABILITIES = frozenset(

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from cluster.containers.confinement import AS_OWNER
 from synod.local.kinds import kind_of
 from synod.local.state import ADD, HOST, AgentPlan, NodePlan, PoolAgentPlan, State, http_port
 
@@ -61,6 +62,10 @@ def agent_words(state: State, plan: AgentPlan, folder: Path) -> list[str]:
         words += ["--attributes", f"{name}={value}"]
     if isinstance(plan, PoolAgentPlan):
         words += [f"--cluster-name={plan.cluster}", f"--pool={plan.pool}", f"--machine={plan.machine}"]
+    if isinstance(plan, PoolAgentPlan) and plan.is_confined:
+        words += ["--confine"]
+    elif not {"--confine", "--no-confine"} & {*state.agent_args}:  # the owner's tasks run as the owner
+        words += ["--no-confine", *(["--attributes", f"{AS_OWNER}="] if state.provides else [])]
     return overridden(words, state.agent_args)
 
 

@@ -2,6 +2,8 @@
 
 It is an ordinary provider program (``docs/guides/pools.md``): ``python -m synod.local.provider DIR VERB``.
 Its agents are in the cluster's plan, so ``synod down`` stops them and ``synod up`` starts them again.
+
+They share the machine with every key of the cluster. So those that serve a team's ECS cluster are confined.
 """
 
 from __future__ import annotations
@@ -62,6 +64,11 @@ class LocalProvider(LocalCluster):
                 taken = {each.agent for each in state.all_agents}
                 number = next(each for each in count(FIRST_NUMBER) if each not in taken)
                 plan = PoolAgentPlan(number, *_size(state, pool), cluster=cluster, pool=pool, machine=machine)
+                plan.is_confined = cluster in state.team_clusters or self._has_team(cluster)
+                if plan.is_confined:
+                    state.team_clusters = sorted({*state.team_clusters, cluster})
+                    self._file.write(state)  # also if it gets no machine now
+                    runtime = confining_runtime(cluster, runtime, is_root=os.geteuid() == 0)
                 plan.docker_socket, state.runtimes[plan.name] = socket, runtime
                 if state.has_identities:
                     self._join(plan, token)
@@ -91,6 +98,24 @@ class LocalProvider(LocalCluster):
     def _runtime(self) -> tuple[str, str]:
         return self.runtime_of(self.agents[0]) if self.agents else ("process", "")
 
+    def _has_team(self, cluster: str) -> bool:
+        """Say whether a cluster is named after a team, or after one of its Batch environments."""
+        import trio
+
+        from api.auth.policy.teams import Teams
+        from cluster.records.batch import share_name
+        from journal.client import connect
+        from synod.admin.users import TABLE
+
+        async def read_owner() -> str:
+            teams = Teams()
+            async with connect(self.endpoints, cluster=self.cluster_id, **self.terms) as journal:
+                for name, user in (await TABLE.list(journal)).items():
+                    teams.set_user(name, user.teams)
+            return teams.owner(cluster.removesuffix(share_name("")))
+
+        return bool(trio.run(read_owner))
+
     def _join(self, plan: PoolAgentPlan, token: str) -> None:
         from journal.rpc.client.identity import join
         from journal.security.tokens import parse_token
@@ -113,6 +138,18 @@ class LocalProvider(LocalCluster):
                         await journal.put(key, GRANTED, label="let the scheduler admit machines")
 
         trio.run(allow)
+
+
+def confining_runtime(cluster: str, runtime: str, *, is_root: bool) -> str:
+    """Return the ``--runtime`` for a team's machine, given the others'. Raises ``LocalClusterError``."""
+    if is_root:
+        return runtime
+    if "docker" not in runtime:
+        raise LocalClusterError(
+            f"cluster {cluster} is a team's, whose processes could read Synod's keys: run `synod up` with"
+            " Docker, or as root"
+        )
+    return "docker"
 
 
 def _remove_containers(socket: Path, instance: str) -> None:

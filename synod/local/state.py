@@ -133,6 +133,8 @@ class PoolAgentPlan(AgentPlan):
     cluster: str = ""
     pool: str = ""
     machine: str = ""
+    is_confined: bool = False
+    """It serves a team's cluster."""
 
 
 @dataclass(slots=True)
@@ -179,6 +181,8 @@ class State:
     provides: bool = False
     """Whether its schedulers have the built-in provider."""
     pool_agents: list[PoolAgentPlan] = field(default_factory=list)
+    team_clusters: list[str] = field(default_factory=list)
+    """The ECS clusters that the provider has known as teams': their work outlives the teams' users."""
 
     @property
     def all_agents(self) -> list[AgentPlan]:

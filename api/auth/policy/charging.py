@@ -14,7 +14,7 @@ from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from api.auth.policy.builtin import NAME_ENDINGS
-from api.auth.policy.principals import Principal
+from api.auth.policy.principals import Principal, as_owner_refusal
 from api.auth.policy.tenants import CLUSTER, TEAM
 from api.aws.arns import Arns
 from api.aws.errors import DENIED, ApiError, invalid
@@ -76,6 +76,8 @@ def payer_of(who: Principal, state: ClusterState, cluster: str, asked: str = "")
 
     This grants nothing: the caller still needs RunTask on each task definition.
     """
+    if who.would_run_as_owner(cluster):
+        raise denied(f"{as_owner_refusal(cluster)}.")
     shares, own = tuple(state.shares(cluster)), who.tenant_of(cluster)
     if not asked and len(own) > 1:
         how = f"choose one with --team or the tag {TEAM_TAG}"

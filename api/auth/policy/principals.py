@@ -22,12 +22,14 @@ from api.auth.policy.builtin import READY, TEAM, Builtin
 from api.auth.policy.needs import Need
 from api.aws.errors import DENIED, NO_SHARE, ApiError, invalid
 from cluster.codec import Record, empty_map
+from cluster.containers.confinement import AS_OWNER
 from cluster.iam import documents
 from cluster.iam.containment import EVERYTHING, excess
 from cluster.iam.documents import DocumentInvalid, Statement, Verdict, judge
 from cluster.iam.reduction import NOTHING
+from cluster.records import InstanceStatus
 from cluster.secrets.task_keys import USERS, role_secret_key
-from cluster.state import ClusterState
+from cluster.state import ClusterState, InstanceView
 from journal.util.lazy import dataclass
 
 KEYS_MAX = 2
@@ -193,7 +195,19 @@ class Principal(NamedTuple):
             if self.admitted is not None:
                 self.admitted[cluster] = own
             return tenants.allows(self.live.state, own, need)
-        return verdict is Verdict.ALLOWED and not self._lacks_to_pass(need)
+        return verdict is Verdict.ALLOWED and not (self._lacks_to_pass(need) or self._would_be_owner(need))
+
+    def would_run_as_owner(self, cluster: str) -> bool:
+        """Whether its team owns a cluster in which tasks get the account that has all of Synod's keys."""
+        if self.live is None or not self.is_member(cluster):
+            return False
+        is_admin = judge(self.statements, _EVERYTHING) is Verdict.ALLOWED
+        return not is_admin and runs_as_owner(self.live.state.instances(cluster))
+
+    def _would_be_owner(self, need: Need) -> bool:
+        if not self.teams or need.action.partition(":")[2].startswith(("Describe", "List", "Get")):
+            return False
+        return self.would_run_as_owner(tenants.cluster_of(need))
 
     def transferable(self) -> tuple[Statement, ...]:
         """Return the permissions that it can give to a role."""
@@ -244,6 +258,8 @@ class Principal(NamedTuple):
                 why = "with an explicit deny in an identity-based policy"
             elif judge(self.statements, need) is Verdict.DENIED:
                 why = f"because no permissions boundary allows the {need.action} action"
+            elif self._would_be_owner(need):
+                why = f"because {as_owner_refusal(tenants.cluster_of(need))}"
             elif judge(self.statements, need) is Verdict.ALLOWED:
                 why = f"because the role has permissions that the caller lacks: {self._lacks_to_pass(need)}"
             elif own := self._with_share(tenants.cluster_of(need)):
@@ -274,6 +290,19 @@ class Principal(NamedTuple):
 
 ROOT = Principal()
 ANONYMOUS = Principal("(anonymous)")
+
+
+def runs_as_owner(instances: Iterable[InstanceView]) -> bool:
+    return any(
+        AS_OWNER in view.attributes and view.status is not InstanceStatus.INACTIVE for view in instances
+    )
+
+
+def as_owner_refusal(cluster: str) -> str:
+    return (
+        f"`synod up` runs the tasks of cluster {cluster} as its owner, so no team can own that cluster. Give"
+        " the team another name, and a share of this cluster with `synod quota set`"
+    )
 
 
 def user_key(name: str) -> bytes:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
+import tempfile
 import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+import boto3
 import pytest
 
 from cluster.access.roles import BINDINGS
@@ -20,7 +23,7 @@ from schedulers.pools.provider_plan import Timing
 from synod.local import LocalCluster, LocalClusterError
 from synod.local.aws import client
 from synod.local.plan import SCHEDULER
-from synod.local.provider import LOCAL_MACHINES_MAX, LocalProvider
+from synod.local.provider import LOCAL_MACHINES_MAX, LocalProvider, confining_runtime
 from synod.local.state import free_ports
 from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, Synod
@@ -121,3 +124,45 @@ def test_it_just_starts_and_its_machine_goes_with_the_cluster(synod: Synod, tmp_
     assert "agent.failed" not in cluster.log(plan.name).read_text()
     logs = [*cluster.folder.glob("logs/*.log"), *cluster.folder.glob("node-1/audit/*")]
     assert not any("synod-agent-" in each.read_text() or "may not" in each.read_text() for each in logs)
+
+
+def test_no_team_gets_the_owners_account(synod: Synod, monkeypatch) -> None:
+    with ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        home.chmod(0o755)  # or the directory alone would hide the keys
+        monkeypatch.setenv("AWS_CONFIG_FILE", str(home / "config"))
+        monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(home / "credentials"))
+        cluster = LocalCluster.create(
+            home / "c", nodes=1, schedulers=1, api_port=free_ports(1)[0], node_args=FAST
+        )
+        monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
+        stack.callback(cluster.stop)
+        up = "up", "--detach", "--no-detect", "--tls", "require"
+        assert synod(*up).code == 0
+        for user, team in (("early", "default"), ("ci", "web")):
+            assert synod("user", "create", user, "--team", team).code == 0
+        assert synod(*up, "--agents", "1").code == 0
+
+        assert "no team can own that cluster" in synod("user", "create", "late", "--team", "default").err
+        refused = synod("run", "--profile", "early", "--", "true")
+        assert refused.code and "no team can own that cluster" in refused.err, refused
+
+        session = boto3.Session(profile_name="ci")
+        ecs = stack.enter_context(closing(session.client("ecs", verify=str(cluster.trusted))))
+        ecs.create_cluster(clusterName="web")
+        script = f"test $(id -u) != {os.geteuid()} && ! test -r {cluster.identity() / 'identity.pem'}"
+        main = {"name": "main", "image": "none", "command": ["sh", "-c", script]}
+        main["dockerLabels"] = {"io.synod.runtime": "process"}
+        ecs.register_task_definition(**DEFINITION | {"family": "web", "containerDefinitions": [main]})
+        network = {name: SERVICE[name] for name in ("launchType", "networkConfiguration")}
+        [task] = ecs.run_task(cluster="web", taskDefinition="web", **network)["tasks"]
+        asked = {"cluster": "web", "tasks": [task["taskArn"]]}
+        ecs.get_waiter("tasks_stopped").wait(**asked, WaiterConfig=OFTEN)
+        assert ecs.describe_tasks(**asked)["tasks"][0]["containers"][0]["exitCode"] == 0
+
+        assert synod("user", "rm", "ci").code == 0
+        monkeypatch.setattr("os.geteuid", lambda: 1000)
+        with pytest.raises(LocalClusterError, match="run `synod up` with Docker, or as root"):
+            LocalProvider.load(cluster.folder).start_machine("web", "FARGATE", "second", "")
+        monkeypatch.undo()
+    assert confining_runtime("web", "docker,process", is_root=False) == "docker"
