@@ -23,6 +23,7 @@ from agent.both import BothRuntimes
 from agent.control.loop import Agent
 from agent.control.shutdown import Exit
 from agent.control.surroundings import Surroundings
+from agent.decide.private_ports import PRIVATE
 from agent.decide.reserve import offered
 from agent.decide.resolvers import Resolvers
 from agent.decide.subnets import AUTO
@@ -34,6 +35,7 @@ from agent.features.dns import Dns
 from agent.features.host import HostFacts
 from agent.features.images import BuiltImages
 from agent.features.network import SecurityGroups, choose_subnet, leaving_network, open_network
+from agent.features.private_ports import PrivatePorts, is_alone
 from agent.features.volumes import Volumes
 from agent.host.attributes import machine_attributes
 from agent.host.confine import Tenants, prepare
@@ -134,6 +136,8 @@ async def assemble(
     program.on_stop = ending.on_signal  # so that the stack is cleaned up
     nursery.start_soon(facts.watch, agent.presence.set_trouble, bool(port_sockets), ending.is_announced)
     wake = opened.routed_bridges.wake if opened.routed_bridges else None
+    has_peers = options.dynamic_ports == PRIVATE and not is_alone(registration)
+    knows_machines = has_peers or bool(registration.task_subnet)
     context: Context = Context(
         options=options,
         folder=folder,
@@ -145,7 +149,7 @@ async def assemble(
         engine=engine,
         network=network,
         surroundings=Surroundings(
-            options.cluster, names=options.dns != OFF, machines=bool(registration.task_subnet), on_names=wake
+            options.cluster, names=options.dns != OFF, machines=knows_machines, on_names=wake
         ),
         volume_store=store,
         stats=of_process if engine is None else at_engine(engine),
@@ -208,6 +212,7 @@ class _Builder:
             show_wait=lambda task, why: context().agent.show_wait(task, why),
             cluster_login=lambda local, image: context().agent.giver.cluster_login(local, image),
             on_failed_inspection=lambda task: context().agent.doubt(task),
+            port_guard=lambda: context().feature(PrivatePorts).guard,
         )
 
     def registration(

@@ -17,6 +17,7 @@ from agent.assembly import assemble, registration_of
 from agent.control.presence import AgentError, Deregistered, Foreign, SubnetTaken
 from agent.control.succession import succeed
 from agent.decide.subnets import AUTO
+from agent.defaults import with_defaults
 from agent.features import Feature
 from agent.features.credentials import TaskCredentials
 from agent.features.directories import JobDirectories
@@ -31,6 +32,7 @@ from agent.features.logs import Logs
 from agent.features.mounted_files import MountedFiles
 from agent.features.network import Network, SecurityGroups
 from agent.features.preparations import Preparations
+from agent.features.private_ports import PrivatePorts
 from agent.features.reserve import Reserve
 from agent.features.routes import Routes
 from agent.features.store import Store
@@ -66,6 +68,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Network,
     Routes,
     Firewall,
+    PrivatePorts,
     Dns,
     Store,
     Logs,  # before Volumes: a task's streams are closed only when nothing else can put off its removal
@@ -124,11 +127,13 @@ def instance_of(access: Access) -> str:
 async def _run_and_move(options: AgentOptions, folder: AgentFolder) -> None:
     """Run an agent, and go on with the journal that takes the place of its own, should there be one."""
     has_collided = False
+    options, unsafe = with_defaults(options, folder)
     while True:
         faults: list[BaseException] = []
         collides = has_changed = False
         try:
             async with open_program("agent", options, instance=folder.identity.instance) as program:
+                program.watched.unsafe.extend(unsafe)
                 await _run(program, options, folder, has_collided)
         except* Foreign as group:
             faults = leaves(group)

@@ -10,6 +10,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from agent.decide import paths
+from agent.decide.private_ports import PRIVATE, PUBLIC
 from agent.decide.reserve import ReserveFor
 from agent.decide.subnets import AUTO, parse_subnet
 from agent.decide.view import KEEP_STOPPED_S_DEFAULT
@@ -98,6 +99,8 @@ class AgentOptions(ProgramOptions):
     """Run tasks with an image as processes, if those come first. None: ``agent.decide.ignored_images``."""
     confine: bool = False
     """Run only tasks that cannot take this machine over: ``cluster.containers.confinement``."""
+    confines_by_default: bool = False
+    """Nobody has chosen: ``agent.defaults`` sets ``confine``."""
     allowed_users: tuple[str, ...] = ()
     """Values of ``user`` that confined processes may have, besides nobody."""
     docker_socket: Path = SOCKET_DEFAULT
@@ -113,8 +116,12 @@ class AgentOptions(ProgramOptions):
     """Addresses for tasks in the network mode awsvpc, such as ``10.5.1.0/24``, which all machines reach. "":
     any, for this one alone. ``off``: they are in its own network (or the Docker engine's). ``auto``: a
     free one that all machines reach."""
-    wireguard: str = paths.AUTO
-    """When to use it: ``auto`` (where direct routes to other machines' tasks fail), ``always``, ``off``."""
+    wireguard: str = ""
+    """When to use it: ``auto`` (where direct routes to other machines' tasks fail), ``always``, ``off``.
+    "": nobody has chosen, so it is ``auto``."""
+    dynamic_ports: str = ""
+    """Who reaches tasks' dynamic host ports and own addresses: the cluster (``private``) or everybody
+    (``public``). "": see ``agent.defaults``."""
     dns: str = OFF
     """Where the DNS server listens, ``[address:]port``, or ``off``."""
     dns_upstreams: tuple[str, ...] = ()
@@ -176,7 +183,9 @@ class AgentOptions(ProgramOptions):
                 parse_subnet(self.task_subnet)
             except ValueError as error:
                 raise ValueError(f"task_subnet: {error}") from None
-        if self.wireguard not in paths.MODES:
+        if self.dynamic_ports not in ("", PRIVATE, PUBLIC):
+            raise ValueError(f"dynamic_ports: expected {PRIVATE} or {PUBLIC}, got {self.dynamic_ports!r}")
+        if self.wireguard not in ("", *paths.MODES):
             raise ValueError(f"wireguard: expected one of {', '.join(paths.MODES)}, got {self.wireguard!r}")
         if self.wireguard == paths.ALWAYS and self.task_subnet in ("", OFF):
             raise ValueError(
@@ -201,7 +210,7 @@ class AgentOptions(ProgramOptions):
                 "--confine runs processes as other users, which requires root: run the agent as root, or with"
                 " --runtime docker, or with --no-confine on a machine without a node or an API"
             )
-        if self.allowed_users and not confines_processes:
+        if self.allowed_users and not (confines_processes or self.confines_by_default):
             raise ValueError("--allow-user applies only to --confine with --runtime process")
         for user in self.allowed_users:
             try:

@@ -19,6 +19,7 @@ import trio
 from agent.decide.model import ContainerState, Given, LocalTask
 from agent.decide.resolvers import Resolvers
 from agent.decide.statuses import with_reason
+from agent.net.port_guard import PortGuard
 from agent.runtime import Runtime
 from cluster.records import TaskStatus
 from journal.program.logs import get_logger
@@ -169,7 +170,7 @@ def _log_failure(hook: str, task: str, error: BaseException) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Link:
-    """What a runtime asks of its agent. Only the last field has a default, for earlier callers."""
+    """What a runtime asks of its agent. Only the last fields have defaults, for earlier callers."""
 
     hooks: HookRunner
     awsvpc_environment: Mapping[str, str]
@@ -194,6 +195,8 @@ class Link:
     """Returns the cluster's credentials for an image's registry."""
     on_failed_inspection: Callable[[str], None] | None = None
     """Hears the task."""
+    port_guard: Callable[[], PortGuard | None] = lambda: None
+    """Returns None if dynamic host ports are public."""
 
 
 STANDALONE = Link(

@@ -16,7 +16,7 @@ from agent.repeat import repeat
 from cluster import keys
 from cluster.feed import ClusterFeed, follow
 from cluster.keys import Kind
-from cluster.records import ContainerInstance
+from cluster.records import ContainerInstance, InstanceStatus
 from cluster.state import ClusterState
 from cluster.state.names import NameTable
 from journal.client import Journal
@@ -41,6 +41,7 @@ class Surroundings:
         self._prefixes = [keys.NAMES] * names + [self._registrations] * machines
         self._raw = [keys.NAMES] * names
         self._feed: ClusterFeed | None = None
+        self._addresses: frozenset[str] | None = None
 
     @property
     def _state(self) -> ClusterState | None:
@@ -62,6 +63,19 @@ class Surroundings:
         self.machines_changed = trio.Event()
         return {view.id: view.record for view in self._state.instances(self._cluster)} if self._state else {}
 
+    def addresses(self) -> frozenset[str] | None:
+        """Return the machines' addresses and task subnets; None until the journal was heard."""
+        if self._addresses is None and self._state:
+            views = self._state.instances(self._cluster)
+            records = (view.record for view in views if view.status is not InstanceStatus.INACTIVE)
+            self._addresses = frozenset(
+                address
+                for record in records
+                for address in (record.reached_at, record.task_subnet)
+                if address
+            )
+        return self._addresses
+
     async def run(self, journal: Journal, log: FilteringBoundLogger) -> None:
         """Follow the journal until cancelled."""
         if self._prefixes:
@@ -79,6 +93,7 @@ class Surroundings:
     def _hear(self, commit: Commit | None) -> None:
         if commit is None or any(change.key.startswith(self._registrations) for change in commit.changes):
             self.machines_changed.set()
+            self._addresses = None
         has_names = commit is None or any(change.key.startswith(keys.NAMES) for change in commit.changes)
         for listener in self._on_names if has_names else ():
             listener(commit)

@@ -1,40 +1,29 @@
-"""The agent's nftables tables that restrict access to tasks' host ports. PURE.
+"""The agent's nftables tables that fit tasks' host ports to the machine's firewall. PURE.
 
 They act before any NAT, so they hold whichever firewall backend Docker uses, for processes, and for IPv6.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network, collapse_addresses
-from typing import NamedTuple
 
-from agent.decide.network import OF_ENGINE, OWN_SOURCE, tunnel_of
+from agent.decide.network import OWN_SOURCE, tunnel_of
 
 BALANCED, PROXIED = "balanced", "proxied"
 """What follows the agent's name in the names of the tables."""
 
 
-class Balanced(NamedTuple):
-    """The TCP ports to which balancers send."""
+def balanced_rules(name: str, ports: Collection[int]) -> list[str]:
+    """Return the body of the table ``BALANCED``, for the TCP ports to which balancers send.
 
-    ports: frozenset[int] = frozenset()
-    """From the tunnel, they pass an ``INPUT`` chain whose rules name the machine's link."""
-    private: frozenset[int] = frozenset()
-    """Those that only ``peers`` and the machine itself may connect to."""
-    peers: frozenset[IPv4Network] = frozenset()
-
-
-def balanced_rules(name: str, balanced: Balanced, bridges: Iterable[str]) -> list[str]:
-    """Return the body of the table ``BALANCED``. ``bridges``: Docker's."""
-    if not balanced.ports:
+    From the tunnel, they then pass an ``INPUT`` chain whose rules name the machine's link.
+    """
+    if not ports:
         return []
     mark = f"meta mark set meta mark | {OWN_SOURCE}"
-    rules = [f'iifname "{tunnel_of(name)}" fib daddr type local tcp dport {_set(balanced.ports)} {mark}']
-    if balanced.private:
-        rules += _insiders(name, balanced.peers, ("lo", f"{OF_ENGINE}*", *bridges))
-        rules.append(f"tcp dport {_set(balanced.private)} ct state new fib daddr type local drop")
-    return ["type filter hook prerouting priority -150", *rules]
+    rule = f'iifname "{tunnel_of(name)}" fib daddr type local tcp dport {_set(ports)} {mark}'
+    return ["type filter hook prerouting priority -150", rule]
 
 
 def proxied_rules(name: str, ports: Iterable[tuple[str, int]], peers: Iterable[IPv4Network]) -> list[str]:
@@ -47,7 +36,7 @@ def proxied_rules(name: str, ports: Iterable[tuple[str, int]], peers: Iterable[I
         return []
     return [
         "type nat hook prerouting priority -101",
-        *_insiders(name, peers, ()),
+        *_insiders(name, peers),
         f"meta l4proto . th dport {_set(elements)} fib daddr type local dnat ip to ip daddr",
     ]
 
@@ -58,8 +47,8 @@ def table_script(table: str, rules: list[str]) -> str:
     return "\n".join((f"table inet {table}", f"delete table inet {table}", *body, ""))
 
 
-def _insiders(name: str, peers: Iterable[IPv4Network], links: Iterable[str]) -> Iterator[str]:
-    yield from (f'iifname "{link}" accept' for link in (f"{name}*", *links))
+def _insiders(name: str, peers: Iterable[IPv4Network]) -> Iterator[str]:
+    yield f'iifname "{name}*" accept'
     if ranges := list(collapse_addresses(peers)):
         yield f"ip saddr {_set(ranges)} accept"
 

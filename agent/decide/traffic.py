@@ -118,6 +118,10 @@ class Traffic:
             ipv4_or_empty(hold.source) for hold in self._holds.values() if not hold.has_own_address
         )
 
+    def balancers(self) -> frozenset[str]:
+        """Return the known addresses of the balancers that hold any task."""
+        return frozenset(hold.source for hold in self._holds.values() if hold.source)
+
     def ports(self) -> frozenset[int]:
         """Return what must not be given away as a dynamic port."""
         published = [

@@ -11,6 +11,7 @@ import trio
 from agent.decide.groups import loses_net_raw
 from agent.decide.model import LocalTask
 from agent.decide.network import has_own_network
+from agent.decide.private_ports import dynamic_bindings
 from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.decide.volumes import Unfit
 from agent.docker import firelens, gpus, mesos, spec
@@ -32,6 +33,7 @@ from agent.host.cgroups import Cgroups
 from agent.host.folder import container_folder
 from agent.mesos import fetching
 from agent.net.network import TaskNetwork
+from agent.net.port_guard import LOOPBACK, PortGuard
 from agent.task_hooks import Link
 from cluster.records import ContainerDefinition, NetworkBinding
 from cluster.syntax.networks import ROUTED, names_in
@@ -108,6 +110,7 @@ class Creator:
             ranges = mesos.range_starts(bindings)
         if note := ports_note(local, container, bindings):
             self.notes.write(local.id, container.name, **note)
+        guard, as_defined = self.link.port_guard(), container
         if bindings:
             container = mesos.with_ports(container, bindings)
         of_image = (await self.api.image(image) or {}).get("Config") if local.given.sdk_settings else None
@@ -119,10 +122,14 @@ class Creator:
             environment={**self.environment, **told},
             file_systems=self.file_systems,
             host_ranges=ranges,
-            host_ports=pick_ports(local, container),
+            host_ports=pick_ports(
+                local, container, is_guarded=guard is not None and not guard.needs_loopback
+            ),
             logs=self.logs,
             image_variables=(of_image or {}).get("Env") or (),
         )
+        if guard is not None:
+            await _close_dynamic_ports(config, local.id, as_defined, guard)
         config = with_options(config, local, container)
         is_confined = self.is_confined or local.task.confined
         config = bounded(config, local, container, self.bounds, self.in_slice, is_confined=is_confined)
@@ -152,3 +159,15 @@ class Creator:
 
     def _task_folder(self, task: str) -> Path:
         return self.folder / "tasks" / task
+
+
+async def _close_dynamic_ports(
+    config: dict[str, Any], task: str, container: ContainerDefinition, guard: PortGuard
+) -> None:
+    """Have the firewall close the dynamic ports of a create call, or bind them to loopback in it."""
+    dynamic = list(dynamic_bindings(config, container))
+    if guard.needs_loopback:
+        for _, binding in dynamic:
+            binding["HostIp"] = LOOPBACK
+    else:
+        await guard.close(task, {(protocol, int(binding["HostPort"])) for protocol, binding in dynamic})

@@ -28,14 +28,19 @@ def pick_ranges(local: LocalTask, container: ContainerDefinition) -> dict[str, i
     return found
 
 
-def pick_ports(local: LocalTask, container: ContainerDefinition) -> dict[str, int]:
-    """Return dynamic host ports where some are reserved, which the engine cannot know. Raises ``Unfit``."""
+def pick_ports(
+    local: LocalTask, container: ContainerDefinition, *, is_guarded: bool = False
+) -> dict[str, int]:
+    """Return dynamic host ports, unless the engine can pick them. Raises ``Unfit``.
+
+    It cannot if some are reserved, or if a firewall must know them before the start (``is_guarded``).
+    """
     reserved = local.reserved()
     try:
         return {
             f"{mapping.container_port}/{mapping.protocol}": pick_port(mapping.protocol, reserved)
             for mapping in container.port_mappings
-            if reserved and not mapping.host_port and not mapping.container_port_range
+            if (reserved or is_guarded) and not mapping.host_port and not mapping.container_port_range
         }
     except OSError as error:
         raise Unfit(f"portMappings: {error.strerror}") from error

@@ -11,13 +11,12 @@ from typing import Self
 
 import trio
 
-from agent.decide.engine_rules import Wanted, is_dynamic, may_wait, ports_of
+from agent.decide.engine_rules import Wanted, may_wait, ports_of
 from agent.decide.firewall import RESOLVERS, complaints
-from agent.decide.host_ports import BALANCED, Balanced, balanced_rules
+from agent.decide.host_ports import BALANCED, balanced_rules
 from agent.decide.model import LEFT, ContainerState, Phase
 from agent.decide.network import OF_ENGINE, name_of
 from agent.decide.paths import ALWAYS
-from agent.decide.traffic import picks_port
 from agent.docker.firewall import EngineRules
 from agent.features import Context, Feature
 from agent.net.engine import clear, read_rules
@@ -47,6 +46,11 @@ class Firewall(Feature):
     @classmethod
     async def open(cls, context: Context) -> Self | None:
         return cls(context) if os.geteuid() == 0 and (context.engine or context.network) else None
+
+    @property
+    def bridges(self) -> list[str]:
+        """The links of Docker's networks."""
+        return [bridge.name for bridge in self._rules.bridges] if self._rules else []
 
     async def run(self) -> None:
         context = self.context
@@ -113,14 +117,13 @@ class Firewall(Feature):
     async def _keep_balanced(self, network: TaskNetwork) -> None:
         """Until the holds and the machines are known, the table stays as an earlier agent left it."""
         context, agent = self.context, self.context.agent
-        table, kept = Table(f"{self._name}-{BALANCED}"), Balanced()
+        table, kept = Table(f"{self._name}-{BALANCED}"), frozenset[int]()
 
         async def repair() -> None:
             nonlocal kept
             kept = self._balanced(network)
             if agent.traffic.is_heard:
-                bridges = [bridge.name for bridge in self._rules.bridges] if self._rules else []
-                await trio.to_thread.run_sync(table.keep, balanced_rules(self._name, kept, bridges))
+                await trio.to_thread.run_sync(table.keep, balanced_rules(self._name, kept))
 
         await context.surroundings.was_heard.wait()
         await self._keep("firewall of host ports", repair, lambda: self._balanced(network) != kept)
@@ -152,31 +155,19 @@ class Firewall(Feature):
             is_due=until_changed,
         )
 
-    def _balanced(self, network: TaskNetwork) -> Balanced:
+    def _balanced(self, network: TaskNetwork) -> frozenset[int]:
         agent, is_required = self.context.agent, self.context.options.wireguard == ALWAYS
         if not (is_required or network.has_tunnel):
-            return Balanced()
+            return frozenset()
         held = frozenset(port for port in agent.traffic.held_ports() if 0 < port <= PORT_MAX)
         if not held:
-            return Balanced()
+            return held
         bound = defaultdict[str, set[int]](set)
         for (task, _), state in agent.machine.containers.items():
             bindings = state.network_bindings if state.phase is Phase.RUNNING else ()
             bound[task].update(port for binding in bindings for _, port in binding.pairs() if port)
         # A target's health may be checked at another of its ports.
-        reached = held.union(*(ports for ports in bound.values() if not held.isdisjoint(ports)))
-        if not is_required:
-            return Balanced(reached)
-        dynamic = (
-            port
-            for (task, name), state in agent.machine.containers.items()
-            if state.phase is Phase.RUNNING and (local := agent.local.get(task))
-            if picks_port(local.definition, local.container(name))
-            for binding in state.network_bindings
-            for _, port in binding.pairs()
-            if binding.protocol == "tcp" and is_dynamic(local.container(name), binding.protocol, port)
-        )
-        return Balanced(reached, held.intersection(dynamic), self._known_peers(network))
+        return held.union(*(ports for ports in bound.values() if not held.isdisjoint(ports)))
 
     def _publishing(self) -> Iterator[tuple[ContainerDefinition, ContainerState]]:
         agent = self.context.agent
@@ -189,10 +180,7 @@ class Firewall(Feature):
         network = self.context.network
         if network is None or not network.subnet or "" in self.context.agent.traffic.sources():
             return None
-        return self._known_peers(network)
-
-    def _known_peers(self, network: TaskNetwork) -> frozenset[IPv4Network]:
-        balancers = self.context.agent.traffic.sources() - {""}
+        balancers = self.context.agent.traffic.sources()
         return frozenset((*network.others, *map(IPv4Network, (*network.others.values(), *balancers))))
 
     def _inputs(self) -> set[object]:

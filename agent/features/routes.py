@@ -36,6 +36,10 @@ LOOK_AGAIN_S = 30.0
 """So often missing tools are looked for."""
 ROUND_S_MIN = 0.2
 """Machines that join together are handled together."""
+UNENCRYPTED = (
+    "traffic to its tasks crosses the network unencrypted: give it --wireguard always, or accept that with"
+    " --wireguard auto"
+)
 
 Machines = Mapping[str, ContainerInstance]
 
@@ -64,6 +68,8 @@ class Routes(Feature):
                 with suppress(OSError):
                     await trio.to_thread.run_sync(tunnel.remove, context.agent.instance, context.folder.path)
             return None
+        if not context.options.wireguard and context.registration.address:
+            context.watched.unsafe.append(UNENCRYPTED)
         routes = cls(context, context.network)
         await routes._look_at_tools()
         await routes._look_for_old_rule()

@@ -147,6 +147,11 @@ class TaskNetwork:
         return str(self._network.subnet) if self._network.is_open else ""
 
     @property
+    def own_subnet(self) -> IPv4Network:
+        """Its tasks' addresses, whether or not other machines reach them."""
+        return self._network.subnet
+
+    @property
     def others(self) -> Mapping[IPv4Network, IPv4Address]:
         """The subnets of other machines, and the addresses of these."""
         return self._network.others

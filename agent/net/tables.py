@@ -1,4 +1,4 @@
-"""Keeps the nftables tables that ``agent.decide.host_ports`` describes. Everything here blocks."""
+"""Keeps the nftables tables of ``agent.decide.host_ports`` and ``private_ports``. Everything here blocks."""
 
 from __future__ import annotations
 
@@ -29,5 +29,6 @@ class Table:
 
     def _has_rules(self) -> bool:
         with suppress(OSError):
-            return "dport" in run("nft", f"list table inet {self._name}")
+            listed = run("nft", f"list table inet {self._name}")
+            return "dport" in listed or "iifname" in listed
         return False

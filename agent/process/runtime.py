@@ -29,6 +29,7 @@ from agent import supervisor
 from agent.decide import health
 from agent.decide.model import STOPPED_BEFORE_START, ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
+from agent.decide.private_ports import dynamic_ports
 from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.decide.volumes import Unfit
 from agent.host import temporary
@@ -140,6 +141,11 @@ class ProcessRuntime(Linked):
             if not attempt and fetching.has_downloads(local):
                 await self._fetch(local, container, base, network)
             spec = self._spec(local, container, base, has_network=network is not None)
+            if spec["networkBindings"] and (guard := self._link.port_guard()):
+                bindings = map(NetworkBinding.from_map, spec["networkBindings"])
+                ports = dynamic_ports(local.definition, local.container(container), bindings)
+                await guard.close(local.id, ports)
+                spec["loopbackPorts"] = sorted(port for _, port in ports if guard.needs_loopback)
             await hand_over(local, base.parent, partial(_owner_of, local, spec))
             put_text(f"{folder}/spec.json", json.dumps(spec))  # its supervisor makes it durable
             is_withdrawn = not attempt and local.is_withdrawn and await local.is_withdrawn()

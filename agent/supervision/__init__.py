@@ -4,6 +4,7 @@
 * ``container``: one container from its start to its recorded end;
 * ``launch``: a process that waits for a word before it executes its command;
 * ``isolation``: how a process takes on a container's user, limits, network and mounts;
+* ``loopback``: keeps a process's dynamic ports from the network, without a firewall;
 * ``output``: a container's log files;
 * ``state``: files that are written whole, and what identifies a process;
 * ``reasons``: why a container ended;

@@ -9,10 +9,12 @@ import os
 import select
 import signal
 import time
+from _thread import start_new_thread
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Any, NamedTuple
 
+from agent.supervision import loopback
 from agent.supervision.isolation import Refused, read_variables
 from agent.supervision.launch import Child, Inherited, launch, write_value
 from agent.supervision.output import SPOOL, Copy, Log, Spool, complain
@@ -108,6 +110,9 @@ def start(
                     output[ours] = copy
                     theirs.append(other)
                 child = launch(spec, theirs, held.get("network"), shared.inherited)
+            ports = spec.get("loopbackPorts")
+            if ports and (listener := loopback.receive_listener(child.failed)) is not None:
+                start_new_thread(loopback.serve, (listener, frozenset(ports), folder))
             process = {**identify(child.pid), "startedAt": time.time()}
             files[f"{folder}/process.json"] = json.dumps(process)
             for name in ("supervisor", "process"):

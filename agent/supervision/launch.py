@@ -14,18 +14,20 @@ import os
 import re
 import resource
 import signal
+import socket
 import subprocess
 from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple, NoReturn
 
+from agent.supervision import loopback
 from agent.supervision.isolation import CHILD_SIGNALS, Refused, enter, execute, join_network, raise_oom_score
 
 FAILED_BYTES_MAX = 1024
 NOT_RELEASED = 125
 GATE = f"read -r SYNOD_GO || exit {NOT_RELEASED}; unset SYNOD_GO; exec </dev/null; "
-SPECIAL = ("user", "limits", "readOnly", "files", "noNewPrivileges", "hasNetwork")
-"""What ``isolation.enter`` does, and a shell cannot."""
+SPECIAL = ("user", "limits", "readOnly", "files", "noNewPrivileges", "hasNetwork", "loopbackPorts")
+"""What ``isolation.enter`` or ``loopback`` does, and a shell cannot."""
 _PASSED_ON = re.compile(
     r"(?!(IFS|OPTIND|PPID|PWD|OLDPWD|LINENO|PS\d|_|SYNOD_GO|LD_\w+)$)[A-Za-z_]\w*", re.ASCII
 )
@@ -195,7 +197,7 @@ def _head(path: str | bytes) -> bytes:
 
 
 def _fork(spec: dict[str, Any], waits: int, gate: int, output: Output, network: int | None) -> Child:
-    failed, fails = os.pipe()
+    failed, fails = [end.detach() for end in socket.socketpair()] if spec.get("loopbackPorts") else os.pipe()
     try:
         pid = os.fork()
         if pid == 0:
@@ -229,6 +231,8 @@ def _run_child(
             if file > failed:
                 with suppress(OSError):  # the listing's own
                     os.close(file)
+        if spec.get("loopbackPorts"):
+            loopback.hold_binds(failed)
         if os.read(0, 1):
             os.dup2(os.open("/dev/null", os.O_RDONLY), 0)
             enter(spec)

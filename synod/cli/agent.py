@@ -46,8 +46,8 @@ def _introspection_address(text: str) -> str:
     invoke_without_command=True,
     epilog=examples(
         "synod agent --endpoints 10.0.0.1:7401,10.0.0.2:7401 --dir /var/lib/synod-agent \\",
-        "  --confine --cpu 4096 --memory 8192 --attributes rack=a",
-        "synod agent --endpoints 10.0.0.1:7401 --dir /var/lib/synod-agent --confine --runtime docker",
+        "  --cpu 4096 --memory 8192 --attributes rack=a",
+        "synod agent --endpoints 10.0.0.1:7401 --dir /var/lib/synod-agent --runtime docker",
     ),
 )
 @endpoints_option("[required]")
@@ -95,9 +95,9 @@ def _introspection_address(text: str) -> str:
 @ignore_images_option()
 @option(
     "--confine/--no-confine",
-    default=False,
-    help="Refuse tasks that could take over this machine, and run processes as unprivileged users. Use"
-    " it if a node or the API shares the machine.  [default: off; on in `synod systemd agent`]",
+    default=None,
+    help="Refuse tasks that could take over this machine, and run processes as unprivileged users."
+    "  [default: as at the last start; at first on, as root or with --runtime docker]",
 )
 @option(
     "--allow-user",
@@ -207,8 +207,14 @@ def _introspection_address(text: str) -> str:
 @option(
     "--wireguard",
     type=click.Choice(["auto", "always", "off"]),
-    default="auto",
-    help="When to reach other machines' task subnets by WireGuard; 'auto': where direct routes fail.",
+    help="When to reach other machines' task subnets by WireGuard; 'auto': where direct routes fail."
+    "  [default: auto, which `synod status` reports as unsafe]",
+)
+@option(
+    "--dynamic-ports",
+    type=click.Choice(["private", "public"]),
+    help="Who reaches tasks' dynamic host ports and own addresses: only the cluster, or everybody."
+    "  [default: as at the last start; at first private]",
 )
 @option(
     "--dns",
@@ -274,6 +280,10 @@ def agent(
         )
     given.update(
         identity=identity,
+        confine=bool(given["confine"]),
+        confines_by_default=given["confine"] is None,
+        wireguard=given["wireguard"] or "",
+        dynamic_ports=given["dynamic_ports"] or "",
         reserved_ports=tuple(sorted(set(given["reserved_ports"]))),
         runtime=RuntimeKind(given["runtime"] or _default_runtime(given)),
         reserve_for=given["reserve_for"] and ReserveFor(given["reserve_for"]),

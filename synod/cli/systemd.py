@@ -124,11 +124,13 @@ def _checked(program: str, options: Sequence[str], user: str | None) -> tuple[di
 
 def _confine(given: dict[str, Any], user: str) -> None:
     """Confine an agent unless its options say otherwise: a node may be installed beside it at any time."""
+    if "--no-confine" in given:
+        return
     if user == "root" or given.get("--runtime") == "docker":
         given.setdefault("--confine", True)
     elif given.get("--confine"):
         raise misuse(f"--confine with --runtime process requires root, but --user is {user}")
-    elif "--confine" not in given:
+    else:
         click.echo(f"warning: only root can --confine processes: tasks will run as {user}", err=True)
 
 

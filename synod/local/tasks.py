@@ -95,6 +95,11 @@ def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
             with contextlib.suppress(OSError):  # it is not root's, so nothing was made
                 tunnel.remove(instance, folder)
                 clear(instance, ENDED_S_MAX)
+        if instance and exists(folder / "port-guard.json"):
+            from agent.net import port_guard
+
+            with contextlib.suppress(OSError):
+                port_guard.clear(instance, folder)
         if instance and exists(folder / "docker-rules.json"):
             from agent.net import engine
 

@@ -102,7 +102,7 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
         for number, port in enumerate(ports, 1):
             where = ("--node", number, "--listen", f"127.0.0.1:{port}", "--members", members)
             start(f"node{number}", "node", "--create", "--cluster", "greedy", *where)
-        quiet = ("--introspection", "off", "--task-subnet", "off", "--runtime", "process")
+        quiet = ("--introspection", "off", "--task-subnet", "off", "--runtime", "process", "--no-confine")
         start("agent", "agent", "--endpoints", machine.endpoints, "--reserve-for", "server", *quiet)
         until(lambda: "reserve.enforced" in (tmp_path / "agent.log").read_text())
         yield machine

@@ -111,7 +111,7 @@ def worker(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
             "node": f"--node 1 --cluster c --create --listen {NODE} --members 1={NODE}",
             "agent": f"--endpoints {NODE} --introspection off --cgroup-parent= --dns 28053"
             f" --dns-upstream 127.0.0.1:28054 --task-subnet 10.5.1.0/24 --runtime docker"
-            f" --docker-socket {engine.socket} --pull prefer-cached",
+            f" --docker-socket {engine.socket} --pull prefer-cached --dynamic-ports public",
         }
         for name, options in commands.items():
             log = stack.enter_context((folder / f"{name}.log").open("wb"))

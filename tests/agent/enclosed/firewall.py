@@ -84,7 +84,7 @@ def task(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
     commands = {
         "node": f"--node 1 --cluster c --create --listen {NODE} --members 1={NODE}",
         "agent": f"--endpoints {NODE} --introspection off --cgroup-parent= --dns 28053"
-        " --dns-upstream 127.0.0.1:28054",
+        " --dns-upstream 127.0.0.1:28054 --no-confine",
     }
     processes = []
     try:

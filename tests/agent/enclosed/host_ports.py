@@ -9,9 +9,10 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 from agent.decide.engine_rules import Port, Wanted
-from agent.decide.host_ports import Balanced, balanced_rules
+from agent.decide.network import name_of
+from agent.decide.private_ports import Private
 from agent.docker.firewall import EngineRules
-from agent.net.tables import Table
+from agent.net.port_guard import PortGuard, clear
 from agent.net.uplinks import link_mtu
 from agent.supervision.isolation import join_network
 from journal.program.logs import get_logger
@@ -42,17 +43,25 @@ def connects(source: str, port: int) -> bool:
         return thread.submit(from_outside).result()
 
 
-def test_a_private_port_is_closed_to_outsiders_also_after_a_flush(outside: str) -> None:
+async def test_a_private_port_stays_closed_after_a_flush_and_a_restart(outside: str, tmp_path: Path) -> None:
     run("ip", "-n", "sytnout", "addr", "add", f"{PEER}/24", "dev", "sytnout")
-    table = Table(f"{NAME}-balanced")
-    rules = balanced_rules(NAME, Balanced(frozenset({DYNAMIC, FIXED}), frozenset({DYNAMIC}), PEERS), ())
+    guard = PortGuard("i-1", tmp_path, "", is_alone=False)
+    guard.update(Private(peers=frozenset({PEER, "fd00::1", "not an address"})), {}, lambda _task: False, ())
+    await guard.close("first", {("tcp", DYNAMIC)})
     with socket.create_server(("", DYNAMIC)), socket.create_server(("", FIXED)):
-        for flush in ("flush ruleset", f"flush table inet {NAME}-balanced", "flush ruleset"):
+        for flush in ("list ruleset", "flush ruleset", f"flush table inet {name_of('i-1')}-private"):
             run("nft", flush)
-            table.keep(rules)
+            await guard.load()
             assert connects(PEER, DYNAMIC) and connects(OUTSIDE, FIXED) and not connects(OUTSIDE, DYNAMIC)
         socket.create_connection((MACHINE, DYNAMIC)).close()
-        Table(f"{NAME}-balanced").keep([])  # as the next agent does
+
+        guard = PortGuard("i-1", tmp_path, "", is_alone=False)  # it has not heard the journal yet
+        await guard.close("second", {("tcp", FIXED)})
+        assert connects(PEER, DYNAMIC) and not connects(OUTSIDE, DYNAMIC) and not connects(OUTSIDE, FIXED)
+        assert guard.update(Private(), {}, lambda _task: False, [("tcp", FIXED)])  # another task names it
+        await guard.load()
+        assert connects(OUTSIDE, FIXED) and not connects(PEER, DYNAMIC)
+        clear("i-1", tmp_path)
         assert connects(OUTSIDE, DYNAMIC)
 
 

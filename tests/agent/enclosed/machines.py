@@ -122,6 +122,7 @@ class Machines:
         name = name or f"agent-{number}"
         told = ("--endpoints", NODE, "--dir", str(self.folder / name), "--introspection", "off")
         own = (
+            "--no-confine",
             "--task-subnet",
             subnet,
             "--attributes",

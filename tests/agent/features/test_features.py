@@ -142,6 +142,7 @@ def test_every_feature_is_listed_and_has_no_misspelt_hook():
     assert defined == {kind.__name__ for kind in main.FEATURES}
     public = {name for kind in main.FEATURES for name in vars(kind) if not name.startswith("_")}
     for_others = {
+        "bridges",
         "knows",
         "prepare_successor",
         "provide_for_image",

@@ -124,7 +124,7 @@ def test_ufw_blocks_strangers_and_not_tasks(site: Site) -> None:
         published = re.findall(r":(\d+)->", site.guest.ok("docker ps --format '{{.Ports}}'"))
         return {port for port in set(published) if get(f"{port}/", timeout_s=10) == "hello"}
 
-    assert open_ports()
+    assert not open_ports(), "tasks answer past the balancer"
     site.guest.ok("ufw allow 22,7401,7702,8080,8081,8400/tcp; ufw --force enable")
     site.serves()
     starts_tasks(site)
@@ -191,6 +191,7 @@ def neighbour(site: Site, folder: Path) -> Iterator[None]:
     subprocess.run([*synod, "join", token, *endpoints, "--dir", folder / "identity"], check=True)
     options = f"--runtime process --task-subnet auto --wireguard always --logs {ROUTER}:7701".split()
     own = ("--dir", folder / "agent", "--identity", folder / "identity", "--attributes", "place=router")
+    options.append("--no-confine")  # its task writes to the test's directory
     try:
         with running(*synod, "agent", *endpoints, *own, *options):
             yield
