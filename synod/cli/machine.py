@@ -25,12 +25,12 @@ from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.machine_restore import follow_restore, restore
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, restarts_agent, say
-from synod.cli.machine_traits import passed_on, trait_options, with_traits
+from synod.cli.machine_traits import trait_options, with_traits
 from synod.cli.options import DIRECTORY, Duration, InSeconds, examples, machine_options, option, roles_option
 from synod.cli.output import clock, emit, emit_table, warn
 from synod.cli.providers import parse_providers
 from synod.local.state import NoCluster
-from synod.machine import backups, enrol, host, leaving, roster, running
+from synod.machine import backups, encryption, enrol, host, leaving, roster, running
 from synod.machine.folder import HOW_TO_JOIN, MachineError, MachineFolder
 from synod.machine.foreground import Foreground
 from synod.machine.managers import Systemd
@@ -85,7 +85,8 @@ def create(cluster: str, roles: tuple[str, ...], address: str, foreground: bool,
                 f"this machine has joined cluster {cluster}", "Run `synod machine leave` first."
             )
         it, new = prepared(it, roles and (SERVER, *roles), list(ROLES))
-        return folder.write(with_traits(it, traits).with_roles(*new)._replace(is_founder=True))
+        it = with_traits(it, traits).with_roles(*new)._replace(is_founder=True)
+        return folder.write(it if it.is_node_made else encryption.of_new_cluster(it))
 
     restarts = restarts_agent(folder, traits)
     with changing(folder, plan) as manager:
@@ -94,7 +95,7 @@ def create(cluster: str, roles: tuple[str, ...], address: str, foreground: bool,
         if len(folder.endpoints()) == 1:
             make = partial(enrol.create_machine_token, roles=list(ROLES), machines=2, life_s=LIFE_S)
             click.echo(f"On two more machines, until {clock(time.time() + LIFE_S, '%H:%M')}:")
-            click.echo(f"  sudo synod join {roster.on_journal(folder, make)}{passed_on(folder, ROLES)}")
+            click.echo(f"  sudo synod join {roster.on_journal(folder, make)}")
 
 
 @machine.command(
@@ -120,7 +121,7 @@ def token(target: Target, roles: tuple[str, ...], machines: int, minutes: float)
     roles = roles or (WORKER,)
     make = partial(enrol.create_machine_token, roles=roles, machines=machines, life_s=minutes * 60)
     made = with_journal(target, make)
-    command = f"sudo synod join {made}{passed_on(MachineFolder(), roles)}"
+    command = f"sudo synod join {made}"
     emit(target.as_json, {"token": str(made), "roles": roles, "machines": machines}, command)
     if not target.as_json:
         say(f"gives {', '.join(roles)} to {machines}, until {clock(time.time() + minutes * 60)}")

@@ -5,14 +5,13 @@ from __future__ import annotations
 import difflib
 import os
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import click
 
 from synod.cli.failures import misuse
 from synod.cli.options import option, options, parse_pairs
-from synod.machine.folder import MachineFolder
 from synod.machine.plan import MACHINE_ATTRIBUTE, WORKER, ZONE_ATTRIBUTE, Machine
 
 GPUS_MAX = 1024
@@ -70,7 +69,13 @@ trait_options = options(
         "--wireguard",
         type=click.Choice(["auto", "always", "off"]),
         callback=_wireguard,
-        help="When a worker's tasks use WireGuard.  [default: auto, where direct routes fail]",
+        help="When to encrypt traffic to other machines' tasks; 'auto': only where direct routes fail."
+        "  [default: always in a new cluster, else the cluster's]",
+    ),
+    option(
+        "--dynamic-ports",
+        type=click.Choice(["private", "public"]),
+        help="Who reaches a worker's dynamic host ports: only the cluster, or everybody.  [default: private]",
     ),
     option(
         "--no-confine/--confine",
@@ -88,12 +93,6 @@ def given_in(traits: Traits) -> dict[str, Any]:
 def with_traits(machine: Machine, traits: Traits) -> Machine:
     """Return a machine with the traits that are given. It keeps the others."""
     given = given_in(traits)
-    if given and WORKER not in machine.wanted:
-        raise misuse(f"--{min(given).replace('_', '-')} is for the role worker")
+    if (of_worker := given.keys() - {"wireguard"}) and WORKER not in machine.wanted:
+        raise misuse(f"--{min(of_worker).replace('_', '-')} is for the role worker")
     return machine._replace(**given)
-
-
-def passed_on(folder: MachineFolder, roles: Collection[str]) -> str:
-    """Return the options for a printed ``synod join``. Without them, two later workers would not encrypt."""
-    is_required = WORKER in roles and os.access(folder.file, os.R_OK) and folder.read().wireguard == "always"
-    return " --wireguard always" if is_required else ""

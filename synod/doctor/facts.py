@@ -55,6 +55,8 @@ class Facts:
     """Programs that tasks' networks need, each with its package."""
     broken_iptables: Program | None = None
     """Set if it is installed, but refuses an agent's rules."""
+    wireguard_problem: str = ""
+    """With its remedy. Only root can find one."""
     cgroups_problem: str
     blocks: tuple[tuple[str, Block], ...] | None
     """Chains that drop tasks' packets, each with the bridge. None: the rules cannot be read."""

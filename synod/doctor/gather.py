@@ -20,6 +20,7 @@ from agent.decide.network import OF_ENGINE, PREFIX
 from agent.decide.subnets import OF_AUTO, UNTOLD
 from agent.host.cgroups import Cgroups
 from agent.net.firewall import inspect
+from agent.net.tunnel import why_unavailable
 from balancer.haproxy import HaproxyError, HaproxyTooOld, find_haproxy
 from synod.doctor.facts import Disk, Facts, Program, Taken
 from synod.local.finds import HAPROXY, INSTALL_HAPROXY, find_engine
@@ -60,6 +61,7 @@ def gather(
         restic=_restic(),
         missing_tools=tuple(missing_network_tools().items()),
         broken_iptables=Program("", error, MODULES_FIX) if (error := iptables_error()) else None,
+        wireguard_problem=why_unavailable() if os.geteuid() == 0 else "",
         cgroups_problem=Cgroups.problem(),
         blocks=_blocks(address),
         is_clock_synchronized=_is_synchronized(),

@@ -44,7 +44,7 @@ def judge(facts: Facts) -> list[Finding]:
         _program("haproxy", facts.haproxy, "services cannot be exposed"),
         _program("restic", facts.restic, "volumes cannot be backed up or restored here"),
         *([] if facts.serves_dns is None else [_dns(facts.serves_dns)]),
-        _network_tools(facts.missing_tools, facts.broken_iptables),
+        _network_tools(facts.missing_tools, facts.broken_iptables, facts.wireguard_problem),
         _cgroups(facts),
         *_firewall(facts),
         _clock(facts.is_clock_synchronized),
@@ -99,10 +99,15 @@ def _dns(is_served: bool) -> Finding:
     return Finding("dns", Level.WARNING, text, "if you use them, run as root: synod up --dns 8600")
 
 
-def _network_tools(missing: Sequence[tuple[str, str]], broken_iptables: Program | None) -> Finding:
+def _network_tools(
+    missing: Sequence[tuple[str, str]], broken_iptables: Program | None, wireguard_problem: str
+) -> Finding:
     if broken_iptables:
         text = f"iptables does not work, so this machine cannot be a worker: {broken_iptables.problem}"
         return Finding("network-tools", Level.WARNING, text, broken_iptables.fix)
+    if wireguard_problem and not missing:
+        text = "no WireGuard, so this machine cannot be a worker of a cluster that encrypts tasks' traffic"
+        return Finding("network-tools", Level.WARNING, text, wireguard_problem)
     if not missing:
         return Finding("network-tools", Level.OK, "iptables and ip are installed")
     names, packages = zip(*missing, strict=True)

@@ -56,8 +56,10 @@ class Machine(NamedTuple):
     """A worker's, each as ``NAME=VALUE``."""
     gpus: int = 0
     wireguard: str = ""
-    """A worker's ``--wireguard``. Empty: the default."""
+    """A worker's ``--wireguard``; see ``encryption``. Empty: nobody has chosen, so it is ``auto``."""
     no_confine: bool = False
+    dynamic_ports: str = ""
+    """A worker's ``--dynamic-ports``. Empty: the default for its agent's directory."""
 
     @property
     def history(self) -> str:
@@ -102,6 +104,7 @@ def options_of(machine: Machine, program: str, folder: str) -> list[str]:
             own += [f"--attributes={each}" for each in (*zone, *machine.attributes)]
             own += [f"--resource=GPU={machine.gpus}"] if machine.gpus else []
             own += [f"--wireguard={machine.wireguard}"] if machine.wireguard else []
+            own += [f"--dynamic-ports={machine.dynamic_ports}"] if machine.dynamic_ports else []
         case "balancer":
             own += ["--usage", machine.at(USAGE_PORT)]
     if machine.mark and program not in ("node", "agent"):  # those have it in their directories

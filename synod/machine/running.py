@@ -17,7 +17,7 @@ from journal.security.credentials import TRUSTED, Credentials
 from journal.status import READY_LAG_SLOTS_MAX, NodeMember, is_stalled
 from synod.local.api import health
 from synod.local.processes import poll
-from synod.machine import enrol, host, roster, turns
+from synod.machine import encryption, enrol, host, roster, turns
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import SAY_S, TEND, Manager
 from synod.machine.plan import NODE_PORT, PROBE_PORTS, SERVER, Machine, options_of
@@ -34,7 +34,8 @@ Say = Callable[[str], None]
 def is_set_up(folder: MachineFolder, machine: Machine) -> bool:
     """Whether all programs can start without the cluster's help."""
     has_node = machine.is_node_made or SERVER not in machine.roles
-    return bool(machine.roles) and has_node and all(map(folder.has_identity, machine.programs))
+    has_identities = all(map(folder.has_identity, machine.programs))
+    return bool(machine.roles) and has_node and has_identities and encryption.is_settled(folder, machine)
 
 
 def start(folder: MachineFolder, manager: Manager) -> None:
@@ -48,6 +49,8 @@ def start(folder: MachineFolder, manager: Manager) -> None:
 def set_up(folder: MachineFolder, manager: Manager, say: Say) -> None:
     """Do what is left to do for the machine's roles, and wait until all its programs are ready."""
     machine = folder.read()
+    if machine.is_node_made or not machine.is_founder:  # otherwise there is no cluster to ask yet
+        machine = encryption.follow_cluster(folder, machine)
     if SERVER in machine.roles and not machine.is_node_made:
         machine = enrol.found(folder, machine) if machine.is_founder else enrol.add_node(folder)
     for program in machine.programs:
@@ -124,6 +127,7 @@ def look_after(folder: MachineFolder) -> tuple[NodeMember, ...]:
         if is_member and (known is None or known.node != machine.node):
             server = roster.Server(machine.node, machine.address, machine.backup_every_s, time.time())
             await roster.note(journal, machine.name, server)
+        await encryption.publish(journal, machine)
         return await roster.settle_voters(journal)
 
     return roster.on_journal(folder, look)

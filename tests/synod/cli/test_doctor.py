@@ -68,6 +68,7 @@ def test_a_sound_machine_has_nothing_to_fix(facts: Facts) -> None:
         ({"haproxy": Program("", "not found", "get it")}, "haproxy", "warning", "get it"),
         ({"cgroups_problem": "no", "is_root": False}, "cgroups", "warning", "as root"),
         ({"missing_tools": (("ip", "iproute2"),)}, "network-tools", "warning", "install iproute2"),
+        ({"wireguard_problem": "install wireguard-go"}, "network-tools", "warning", "install wireguard-go"),
         ({"broken_iptables": Program("", "no conntrack", "get it")}, "network-tools", "warning", "get it"),
         ({"cgroups_problem": "no"}, "cgroups", "warning", "read-write"),
         ({"blocks": None, "is_root": False}, "firewall", "unknown", "as root"),

@@ -12,7 +12,7 @@ import pytest
 from synod.cli import machine_setup
 from synod.cli.agent import agent
 from synod.cli.failures import CommandFailed
-from synod.cli.machine_traits import passed_on, trait_options, with_traits
+from synod.cli.machine_traits import trait_options, with_traits
 from synod.machine.folder import FOLDER_VARIABLE, MachineFolder
 from synod.machine.plan import EDGE, WORKER, Machine, options_of
 from tests.synod.cli.conftest import Synod
@@ -51,11 +51,11 @@ def test_a_repeated_command_changes_only_what_it_names_and_restarts_the_agent(fo
     manager.restart.assert_called_once_with("agent", options_of(machine, "agent", str(folder.path)))
 
 
-def test_wireguard_always_reaches_the_agent_and_later_workers(folder: MachineFolder) -> None:
-    assert not passed_on(folder, [WORKER])
-    machine = folder.write(with_traits(MACHINE, {"wireguard": "always"}))
-    assert agent.make_context("agent", options_of(machine, "agent", "/m")).params["wireguard"] == "always"
-    assert passed_on(folder, [WORKER]) == " --wireguard always" and not passed_on(folder, [EDGE])
+def test_choices_about_the_network_reach_the_agent(folder: MachineFolder) -> None:
+    choices = {"wireguard": "always", "dynamic_ports": "public"}
+    folder.write(with_traits(MACHINE, choices))
+    given = agent.make_context("agent", options_of(folder.read(), "agent", "/m")).params
+    assert choices.items() <= given.items()
 
 
 def test_a_worker_is_confined_until_its_operator_says_otherwise(folder: MachineFolder) -> None:

@@ -1,0 +1,82 @@
+"""A new cluster of machines encrypts or says why it cannot, and those that join follow it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from cluster.access.roles import WIREGUARD_KEY
+from journal import sync
+from journal.client import connect
+from synod.local import LocalCluster
+from synod.machine import encryption, roster, running
+from synod.machine.folder import FOLDER_VARIABLE, MachineError, MachineFolder
+from synod.machine.plan import EDGE, ROLES, SERVER, WORKER, Machine
+from tests.synod.cli.conftest import cluster as cluster
+
+FIRST = Machine("main", "m1-1234", "10.0.0.1", "1234", True, roles=tuple(ROLES), is_founder=True)
+JOINER = Machine("main", "m2-5678", "10.0.0.2", "5678", True, roles=(WORKER,))
+NO_WG = "`wg` is missing: install wireguard-tools"
+
+
+@pytest.fixture(autouse=True)
+def with_tools(monkeypatch) -> None:
+    monkeypatch.setattr("agent.net.tunnel.why_unavailable", str)
+    monkeypatch.setattr("agent.net.port_guard.why_no_firewall", str)
+
+
+@pytest.fixture
+def folder(cluster: LocalCluster, tmp_path: Path, monkeypatch) -> Iterator[MachineFolder]:
+    async def on_journal(_folder, use):
+        async with connect(cluster.endpoints, **cluster.terms) as journal:
+            return await use(journal)
+
+    monkeypatch.setenv(FOLDER_VARIABLE, str(tmp_path))
+    monkeypatch.setattr(roster, "on_journal", partial(trio.run, on_journal))
+    yield MachineFolder()
+    with sync.connect(cluster.endpoints, **cluster.terms) as journal:
+        journal.delete(WIREGUARD_KEY.encode())
+
+
+def publish(folder: MachineFolder, machine: Machine) -> None:
+    roster.on_journal(folder, partial(encryption.publish, machine=machine))
+
+
+def test_a_new_cluster_encrypts_or_names_the_option_that_accepts_plaintext(monkeypatch) -> None:
+    assert encryption.of_new_cluster(FIRST).wireguard == "always"
+    with pytest.raises(MachineError, match="needs an IPv4 address"):
+        encryption.of_new_cluster(FIRST._replace(address="fd00::1"))
+    with pytest.raises(MachineError, match="only a worker has the tunnel"):
+        encryption.of_new_cluster(FIRST._replace(roles=(SERVER, EDGE)))
+    monkeypatch.setattr("agent.net.tunnel.why_unavailable", lambda: NO_WG)
+    with pytest.raises(MachineError, match=NO_WG) as refusal:
+        encryption.of_new_cluster(FIRST)
+    assert "--wireguard auto" in refusal.value.hint
+    assert encryption.of_new_cluster(FIRST._replace(wireguard="auto")).wireguard == "auto"
+
+
+def test_a_new_worker_follows_its_cluster_or_does_not_start(folder: MachineFolder, monkeypatch) -> None:
+    publish(folder, encryption.of_new_cluster(FIRST._replace(roles=(SERVER,))))
+    publish(folder, JOINER._replace(roles=(SERVER,), wireguard="off"))  # only the first server decides
+    monkeypatch.setattr(folder, "has_identity", lambda _program: True)
+    assert not running.is_set_up(folder, JOINER), "`synod machine start` must ask, too"
+    assert encryption.follow_cluster(folder, JOINER).wireguard == folder.read().wireguard == "always"
+    with pytest.raises(MachineError, match="only a worker has the tunnel"):
+        encryption.follow_cluster(folder, JOINER._replace(roles=(EDGE,)))
+    monkeypatch.setattr("agent.net.tunnel.why_unavailable", lambda: NO_WG)
+    with pytest.raises(MachineError, match=NO_WG):
+        encryption.follow_cluster(folder, JOINER)
+    assert encryption.follow_cluster(folder, JOINER._replace(wireguard="auto")).wireguard == "auto"
+
+
+def test_earlier_clusters_and_workers_keep_their_setting(folder: MachineFolder) -> None:
+    publish(folder, FIRST)
+    assert not encryption.follow_cluster(folder, JOINER).wireguard
+    publish(folder, FIRST._replace(wireguard="always"))
+    (folder.path / "agent").mkdir()
+    (folder.path / "agent" / "agent.json").touch()
+    assert not encryption.follow_cluster(folder, JOINER).wireguard
