@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import uuid
 from contextlib import AsyncExitStack, closing
+from dataclasses import replace
 from functools import partial
 
 import trio
@@ -16,6 +17,7 @@ import trio
 from agent.assembly import assemble, registration_of
 from agent.control.presence import AgentError, Deregistered, Foreign, SubnetTaken
 from agent.control.succession import succeed
+from agent.decide.ignored_images import KEPT, UNSAFE, image_setting
 from agent.decide.subnets import AUTO
 from agent.defaults import with_defaults
 from agent.features import Feature
@@ -40,7 +42,7 @@ from agent.features.upkeep import Upkeep
 from agent.features.usage import Usage
 from agent.features.volumes import Volumes
 from agent.features.writable import Writable
-from agent.host.folder import AgentFolder, FolderError
+from agent.host.folder import AgentFolder, FolderError, read_identity
 from agent.options import AgentOptions, RuntimeKind
 from agent.serve.listener import Port, Route
 from cluster.keys import NameInvalid
@@ -105,6 +107,11 @@ def run(options: AgentOptions) -> int:
 async def _run_in_folder(options: AgentOptions) -> None:
     access = options.access()
     name = instance_of(access) if access is not None else uuid.uuid4().hex
+    known = read_identity(options.folder)
+    images = image_setting(options.ignore_images, options.runtime.each, known.ignores_images if known else "")
+    if options.runtime is RuntimeKind.PROCESS_DOCKER and not images:
+        options = replace(options, runtime=RuntimeKind.DOCKER_PROCESS)
+    options = replace(options, ignore_images=bool(images))
     with closing(
         AgentFolder.open(options.folder.resolve(), options.cluster, name, str(options.runtime))
     ) as folder:
@@ -113,6 +120,7 @@ async def _run_in_folder(options: AgentOptions) -> None:
                 f"the identity in {access.credentials.folder} is that of container instance {name}, and"
                 f" {options.folder} belongs to {folder.identity.instance}"
             )
+        folder.update(ignores_images=images)
         await _run_and_move(options, folder)
 
 
@@ -170,6 +178,8 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
     program.watched.reasons.append(
         lambda: context.agent.presence.not_ready() if context else "not registered yet"
     )
+    if folder.identity.ignores_images == KEPT:
+        program.watched.unsafe.append(UNSAFE)
     async with AsyncExitStack() as stack:
         context = await assemble(program, options, folder, stack, has_collided)
         attributes: dict[str, str] = {}

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING
 
 from journal.util.files import exists
 from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE
+from synod.local.images import ignores_images
 from synod.local.kinds import KINDS, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
 from synod.local.processes import (
@@ -135,6 +136,21 @@ class LocalCluster(ClusterPlan):
             before, state.dns_port = state.dns_port, port
         if before != port:
             self.stop(only=[plan.name for plan in state.all_agents], tasks=False)
+
+    @property
+    def ignores_images(self) -> bool:
+        return ignores_images(self._file.read(), self.folder)
+
+    def set_ignore_images(self, is_on: bool) -> None:
+        """Have agents run images' commands as processes, or not. Those that run otherwise are stopped, for
+        ``start``; their tasks run on."""
+        with self._file.changing() as state:
+            was_on, state.ignores_images = ignores_images(state, self.folder), is_on
+            if was_on == is_on:
+                return
+            both = "process,docker" if is_on else "docker,process"
+            state.runtimes = {name: both if "," in old else old for name, old in state.runtimes.items()}
+        self.stop(only=[plan.name for plan in state.all_agents], tasks=False)
 
     def set_healthy_after(self, seconds: float) -> None:
         """Have schedulers take a task without a health check for healthy after so long. Those that run

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cluster.containers.confinement import AS_OWNER
+from synod.local.images import image_words
 from synod.local.kinds import kind_of
 from synod.local.state import ADD, HOST, AgentPlan, NodePlan, PoolAgentPlan, State, http_port
 
@@ -58,6 +59,9 @@ def agent_words(state: State, plan: AgentPlan, folder: Path) -> list[str]:
         words += ["--dns", str(state.dns_port + plan.agent - 1)]
     if plan.docker_socket:
         words += ["--runtime", state.runtimes.get(plan.name, "docker"), "--docker-socket", plan.docker_socket]
+    else:
+        words += ["--runtime", "process"]
+    words += image_words(state, folder)
     for name, value in sorted(plan.attributes.items()):
         words += ["--attributes", f"{name}={value}"]
     if isinstance(plan, PoolAgentPlan):

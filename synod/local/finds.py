@@ -14,7 +14,7 @@ from synod.local.state import LocalClusterError
 
 SOCKET_DEFAULT = Path("/var/run/docker.sock")
 ANSWER_S_MAX = 5.0
-PROCESS, DOCKER, BOTH = "process", "docker", "process,docker"
+PROCESS, DOCKER, BOTH, PROCESS_FIRST = "process", "docker", "docker,process", "process,docker"
 HAPROXY, BALANCER = "haproxy", "balancer-1"
 INSTALL_HAPROXY = "install it: sudo apt-get install haproxy"
 
@@ -76,25 +76,27 @@ def use_docker(
     ``runtime`` and ``given`` are the options. An agent that was given a runtime with Docker keeps it, and
     ``--runtime process`` holds until another is named. ``looks``: whether to use what nobody asked for.
     """
+    both = PROCESS_FIRST if cluster.ignores_images else BOTH
     if runtime is not None:
+        runtime = both if runtime == PROCESS_FIRST else runtime
         cluster.set_declined(DOCKER, runtime == PROCESS)
         cluster.set_runtime(agents, runtime, "" if runtime == PROCESS else str(docker_socket(given)))
     if not agents or not looks:
         return ""
     if DOCKER in cluster.declined:
-        return "Docker: off, so images are not run; to use it: synod up --runtime process,docker"
+        return "Docker: off, so images are not run; to use it: synod up --runtime docker,process"
     before = {number: cluster.runtime_of(number) for number in agents}
     planned = next((Path(socket) for _, socket in before.values() if socket), None)
     engine = find_engine(docker_socket(given or planned))
     if not engine.problem:
         without = [number for number, (_, socket) in before.items() if not socket]
-        cluster.set_runtime(without, BOTH, str(engine.socket))
+        cluster.set_runtime(without, both, str(engine.socket))
         if any(f"agent-{number}" in cluster.running() for number in without):
             return f"Docker: found {engine.version}; running agents use it after `synod down` and `synod up`"
         return f"Docker: found {engine.version} at {engine.socket}"
     if runtime is None:  # processes need not wait for it, unless it may still run containers of that agent
         idle = (it for it in agents if not any(cluster.agent_folder(it).glob("tasks/*/*/docker.json")))
-        cluster.set_runtime([it for it in idle if before[it][0] == BOTH], PROCESS, "")
+        cluster.set_runtime([it for it in idle if before[it][0] == both], PROCESS, "")
     return f"Docker: {engine.problem}, so images are not run; {engine.fix}"
 
 

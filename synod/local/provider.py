@@ -35,7 +35,7 @@ class LocalProvider(LocalCluster):
     """The four verbs. The caller makes starts and stops take turns, because agents' numbers are reused."""
 
     def describe(self, pool: str) -> str:
-        from cluster.containers.runtimes import RUNTIME, RUNTIMES
+        from cluster.containers.runtimes import PROCESS, REFUSES_IMAGES, RUNTIME, RUNTIMES
 
         state = self._file.read()
         if state.has_identities:
@@ -43,6 +43,8 @@ class LocalProvider(LocalCluster):
         cpu, memory = _size(state, pool)
         runtime, _socket = self._runtime()
         attributes = {RUNTIME: runtime.partition(",")[0]} | ({RUNTIMES: runtime} if "," in runtime else {})
+        if runtime == PROCESS and not self.ignores_images:
+            attributes[REFUSES_IMAGES] = ""
         left = LOCAL_MACHINES_MAX - sum(plan.pool != pool for plan in state.pool_agents)
         return json.dumps({"cpu": cpu, "memory": memory, "attributes": attributes, "machinesMax": left})
 

@@ -176,6 +176,8 @@ class State:
     """Further processes (``kinds``) by name, each with its own options."""
     runtimes: dict[str, str] = field(default_factory=dict)
     """``--runtime`` of agents with a Docker socket, by name. Without an entry it is ``docker``."""
+    ignores_images: bool | None = None
+    """``--ignore-images``. None: it was never given (``synod.local.images``)."""
     declined: list[str] = field(default_factory=list)
     """What ``synod up`` was told not to use, even where it finds it: ``docker``, ``haproxy``."""
     provides: bool = False
@@ -333,5 +335,5 @@ def inherited_environment() -> dict[str, str]:
     return {
         name: value
         for name, value in os.environ.items()
-        if not name.startswith("SYNOD_") or name == "SYNOD_ACME_DIRECTORY"
+        if not name.startswith("SYNOD_") or name in ("SYNOD_ACME_DIRECTORY", "SYNOD_IGNORE_IMAGES")
     }

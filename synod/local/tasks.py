@@ -9,6 +9,7 @@ import signal
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from agent.supervision.boot_notes import note_stop
 from journal.model.witness import is_same_history
 from journal.util.files import exists
 from synod.local.processes import Children, ProcessRef, wait_ended
@@ -38,7 +39,7 @@ def _facts(agent: Path) -> dict[str, object]:
 
 def containers(agents: Iterable[Path]) -> list[ProcessRef]:
     """Return the first processes of the containers that run under these agents' folders."""
-    return _recorded(agents, "process.json")
+    return list(_recorded(agents, "process.json"))
 
 
 def supervisors(agents: Iterable[Path]) -> list[ProcessRef]:
@@ -47,27 +48,35 @@ def supervisors(agents: Iterable[Path]) -> list[ProcessRef]:
     logs = (log.name.split(".") for agent in agents for log in sorted(agent.glob("redo/supervisor.*.*")))
     shared = [(ProcessRef.of(int(pid)), start) for _, pid, start, *_ in logs if pid.isdecimal()]
     alive = [ref for ref, start in shared if ref is not None and ref.started.endswith(f":{start}")]
-    return alive + _recorded(agents, "supervisor.json")  # those of release 0.2.0
+    return [*alive, *_recorded(agents, "supervisor.json")]  # those of release 0.2.0
 
 
-def _recorded(agents: Iterable[Path], name: str) -> list[ProcessRef]:
-    found = []
+def _recorded(agents: Iterable[Path], name: str) -> dict[ProcessRef, Path]:
+    """Return the live processes that files of this name record, each with its container's directory."""
+    folders = {}
     for agent in agents:
         base = "tasks/*/[!.]*"  # not .volumes or .job, which tasks write to
         for file in sorted([*agent.glob(f"{base}/{name}"), *agent.glob(f"{base}/restart.*/{name}")]):
             with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
                 facts = json.loads(file.read_text())
-                found.append(ProcessRef(int(facts["pid"]), f"{facts['bootId']}:{facts['startTime']}"))
-    return [ref for ref in found if ref.alive]
+                ref = ProcessRef(int(facts["pid"]), f"{facts['bootId']}:{facts['startTime']}")
+                folders[ref] = agent.joinpath(*file.relative_to(agent).parts[:3])
+    return {ref: folder for ref, folder in folders.items() if ref.alive}
 
 
 def end_tasks(agents: Sequence[tuple[Path, str]], children: Children, term_s: float) -> None:
-    """Stop all tasks under these agents' folders; beside each the socket of its Docker engine, or nothing."""
+    """Stop all tasks under these agents' folders; beside each the socket of its Docker engine, or nothing.
+
+    Each stop is noted first, so that the next agent takes no exit code for a task's own result.
+    """
     folders = [folder for folder, _socket in agents]
     for sig, patience_s in ((signal.SIGTERM, term_s), (signal.SIGKILL, KILL_PATIENCE_S)):
-        for ref in containers(folders):
+        running = _recorded(folders, "process.json")
+        # All first: one container's end may end another. Without a note, none must get to exit with 0.
+        signals = {ref: sig if note_stop(str(own)) else signal.SIGKILL for ref, own in running.items()}
+        for ref, chosen in signals.items():
             with contextlib.suppress(OSError):  # it has just exited
-                os.killpg(ref.pid, sig)
+                os.killpg(ref.pid, chosen)
         # Supervisors record each exit, and then leave by themselves.
         wait_ended([*containers(folders), *supervisors(folders)], children, patience_s)
     for folder, socket in agents:
@@ -75,7 +84,7 @@ def end_tasks(agents: Sequence[tuple[Path, str]], children: Children, term_s: fl
         if socket and instance:
             from agent.docker.stopping import stop_all
 
-            stop_all(Path(socket), instance, term_s)
+            stop_all(Path(socket), instance, term_s, folder)
 
 
 def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:

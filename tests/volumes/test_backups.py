@@ -313,6 +313,20 @@ def test_a_backup_into_a_damaged_repository_raises_the_alarm_and_removes_nothing
     assert len(list(repository.glob("snapshots/*"))) == 1
 
 
+def test_a_dump_whose_task_was_stopped_is_no_backup(site: Machines, tmp_path: Path) -> None:
+    begun, may_end = tmp_path / "begun", tmp_path / "may-end"
+    script = f'trap "touch {may_end}" TERM; echo start > "$SYNOD_VOLUME_CUT/rows"; while :; do sleep 1; done'
+    site.serve("cut", command=["sh", "-c", script], stopTimeout=20)
+    dump = f"sh -c 'echo half; touch {begun}; until [ -e {may_end} ]; do sleep 0.1; done'"
+    options = "--repository", site.repository, "--secret", "restic", "--dump", dump, "--load", "cat"
+    with meanwhile("volume", "backup", "cut", *options) as command:
+        until(begun.exists)
+        [task] = site.ecs.list_tasks(serviceName="cut")["taskArns"]
+        site.ecs.stop_task(task=task)
+        assert "was stopped during the dump command" in command.result().stderr
+    assert not site.saved("cut")
+
+
 def test_a_tasks_dump_makes_no_set_id_program(site: Machines) -> None:
     data = site.serve("tarred")
     (data / "tool").write_text("#!/bin/sh\n")

@@ -54,6 +54,7 @@ def site(tmp_path_factory):
             patch.delenv(name)
         patch.delenv("REQUESTS_CA_BUNDLE", raising=False)
         patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("SYNOD_IGNORE_IMAGES", "1")
         patch.setenv("AWS_CONFIG_FILE", str(home / "config"))
         patch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(home / "credentials"))
         patch.setenv("SYNOD_DIR", str(cluster.folder))

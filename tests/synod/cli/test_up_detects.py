@@ -25,6 +25,7 @@ def test_up_uses_what_it_finds_and_says_so(
     synod: Synod, docker: Dockerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("SYNOD_DETECT")
+    monkeypatch.delenv("SYNOD_IGNORE_IMAGES")
     monkeypatch.setenv("DOCKER_HOST", f"unix://{docker.socket}")
     monkeypatch.setenv("SYNOD_DIR", str(tmp_path / "c"))
     cluster = LocalCluster.create(tmp_path / "c", nodes=1, agents=1)
@@ -35,7 +36,7 @@ def test_up_uses_what_it_finds_and_says_so(
         assert first.startswith("Docker: found ") and first.endswith(str(docker.socket))
         assert second.startswith("HAProxy: found")
         assert "balancer-1" in cluster.running()
-        assert "process,docker" in synod("instance", "list", "--json").out
+        assert "docker,process" in synod("instance", "list", "--json").out
         done = synod("up", "--detach", "--timeout", "120", "--no-balancer")
         assert "HAProxy: off" in done.err and "balancer-1" not in cluster.running()
     finally:
@@ -53,12 +54,12 @@ def test_docker_is_used_once_it_is_there_and_until_it_is_gone(
     line, runtime = up()
     assert "so images are not run" in line and runtime == "process"
     link.symlink_to(docker.socket)
-    assert up()[1] == "process,docker"
+    assert up()[1] == "docker,process"
     link.unlink()
     note = planned.agent_folder(1) / "tasks/t/main/docker.json"
     note.parent.mkdir(parents=True)
     note.touch()
-    assert up()[1] == "process,docker"  # that container may still run
+    assert up()[1] == "docker,process"  # that container may still run
     note.unlink()
     assert up()[1] == "process"
 
