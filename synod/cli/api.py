@@ -30,8 +30,9 @@ access_options = options(
     option(
         "--auth",
         type=click.Choice(TLS_CHOICES),
-        help="Who needs an access key: no one, and keys are not checked (off); no one (allow); callers on "
-        "other machines (local); everyone (require).  [default: as --tls; off without an identity]",
+        help="Who needs an access key: no one, and keys are not checked (off); no one (allow); all but this "
+        "user and root on this machine (local); everyone (require)."
+        "  [default: as --tls; off without an identity]",
     ),
     option(
         "--user-rate",

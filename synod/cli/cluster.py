@@ -72,7 +72,7 @@ class Layout(NamedTuple):
         "synod up --api-port 9000           serve the API there instead of at 8400",
         "synod up --rejoin voter            a node that loses its data rejoins under a new number",
         "synod up --runtime docker          run every task in containers",
-        "synod up --tls require             require authentication, even from this machine",
+        "synod up --tls require             require authentication, even from your own user",
         "synod up --chaos                   inject faults under load, and check consistency",
     )
 )
@@ -124,7 +124,7 @@ class Layout(NamedTuple):
 @option(
     "--tls",
     type=click.Choice(["off", "local", "require"]),
-    help="local: processes use TLS, and clients on this machine may use plaintext. require: TLS only. "
+    help="local: processes use TLS, and your own user and root may use plaintext. require: TLS only. "
     "off: no certificates. Kept across restarts.  [default: local; off with grpcio]",
 )
 @transport_option(

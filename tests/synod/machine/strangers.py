@@ -49,12 +49,12 @@ class Port(NamedTuple):
 
 
 def ports_of(host: Host) -> set[Port]:
-    """Return the TCP and UDP sockets that listen on a machine, except those of the kernel (WireGuard)."""
+    """Return the TCP and UDP sockets that listen on a machine."""
     ports = set()
     for table in "tcp", "tcp6", "udp", "udp6":
         for line in host.ok(f"cat /proc/net/{table}").out.splitlines()[1:]:
-            _, local, _, state, *_, inode = line.split()[:10]
-            if state == (_LISTEN if "tcp" in table else _UNCONNECTED) and inode != "0":
+            _, local, _, state = line.split()[:4]
+            if state == (_LISTEN if "tcp" in table else _UNCONNECTED):
                 words, number = local.split(":")
                 packed = b"".join(
                     int(word, 16).to_bytes(4, sys.byteorder) for word in re.findall(".{8}", words)
@@ -66,6 +66,8 @@ def ports_of(host: Host) -> set[Port]:
 def open_ports(host: Host, neighbour: Host, exposed: Collection[int] = ()) -> list[str]:
     """Describe each way in which a port serves a stranger. ``exposed``: the ports of tasks and routes."""
     faults = []
+    tunnels = host.run("wg show all listen-port").out.split()[1::2]  # silent towards all but its peers
+    exposed = {*exposed, *map(int, tunnels)}
     ports = sorted(port for port in ports_of(host) if port.number not in exposed)
     assert ports
     for port in ports:
