@@ -20,6 +20,7 @@ from pathlib import Path
 from journal.util.files import is_dir
 from journal.util.lazy import dataclass
 from synod.local.kinds import KINDS
+from synod.local.private import close_files, replace_privately
 from synod.local.processes import ProcessRef
 
 FORMAT = 1
@@ -228,7 +229,11 @@ class StateFile:
         """Hold the folder's lock: one at a time changes what runs. Raises ``NoCluster``."""
         if not is_dir(self.folder):
             raise NoCluster(f"there is no cluster in {self.folder}")
-        with (self.folder / "cluster.lock").open("w") as lock:
+        try:
+            opened = (self.folder / "cluster.lock").open("w")
+        except PermissionError:
+            raise LocalClusterError(f"the cluster in {self.folder} belongs to another user") from None
+        with opened as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
 
@@ -246,15 +251,16 @@ class StateFile:
             return State.parse(self.path.read_text())
         except FileNotFoundError, NotADirectoryError:
             raise NoCluster(f"there is no cluster in {self.folder}") from None
+        except PermissionError:
+            raise LocalClusterError(f"the cluster in {self.folder} belongs to another user") from None
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise LocalClusterError(
                 f"{self.path} cannot be parsed ({error!r}): it was not written by this version of synod"
             ) from error
 
     def write(self, state: State) -> None:
-        temporary = self.path.with_suffix(".tmp")
-        temporary.write_text(state.dump())
-        temporary.replace(self.path)
+        replace_privately(self.path, state.dump())
+        close_files(self.folder)
 
 
 def port_is_free(port: int) -> bool:
