@@ -19,6 +19,7 @@ from journal.util.transports import GRPCIO
 from synod.admin.words import enumerated
 from synod.cli.common import load_local, shown_path
 from synod.cli.failures import CommandFailed, misuse
+from synod.cli.ignore_images import ignore_images_option
 from synod.cli.options import (
     Duration,
     dir_option,
@@ -94,9 +95,10 @@ class Layout(NamedTuple):
     help=f"Port of the API; 0: no API.  [default: --base-port + {API_PORT_ABOVE}; 0 without agents]",
 )
 @runtime_option(
-    "What agents run tasks with; a task that can run either way gets the first. Kept across restarts."
-    "  [default: process,docker where Docker is found, else process]",
+    "What agents run tasks with; with both, a task with an image gets Docker. Kept across restarts."
+    "  [default: docker,process where Docker is found, else process]",
 )
+@ignore_images_option(" Kept across restarts.")
 @option(
     "--docker-socket",
     type=click.Path(path_type=Path),
@@ -150,6 +152,7 @@ class Layout(NamedTuple):
 def up(
     folder: Path,
     runtime: str | None,
+    ignore_images: bool | None,
     docker_socket: Path | None,
     rejoin: str | None,
     dns: int | None,
@@ -181,6 +184,8 @@ def up(
     cluster = _plan(folder, layout)
     _set_connections(cluster, tls, transport)
     cluster.set_provides()
+    if ignore_images is not None:
+        cluster.set_ignore_images(ignore_images)
     agents = _agents(cluster, layout)
     with_docker = partial(use_docker, cluster, runtime=runtime, given=docker_socket, looks=detect)
     of_haproxy = use_haproxy(cluster, balancer, looks=detect and bool(agents))
