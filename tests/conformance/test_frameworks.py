@@ -66,6 +66,7 @@ def site():
         for host in HOSTS:
             agent = [sys.executable, "-m", "synod", "agent", *endpoints, "--dir", folder / host]
             agent += ["--cpu", "1536", "--memory", "2048", "--introspection", "off", "--task-subnet", "off"]
+            agent += ["--no-confine"]  # frameworks run their executors as their own user
             command = on_machine(host, folder / "scratch", *agent)
             stack.callback(stop_process, subprocess.Popen(command, env={**os.environ, "PATH": path}))
 
