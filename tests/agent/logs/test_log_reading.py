@@ -36,7 +36,7 @@ from tests.support.agent.log_keeper import STOPPED, Machine, Spooled, awslogs, n
 
 def view(task: str, status: LastStatus = LastStatus.RUNNING) -> Any:
     stopped, record = status is LastStatus.STOPPED, SimpleNamespace(task_definition="")
-    return SimpleNamespace(id=task, last_status=status, stopped=stopped, task=record)
+    return SimpleNamespace(id=task, last_status=status, stopped=stopped, task=record, status=None)
 
 
 class Agents:
@@ -115,7 +115,7 @@ async def test_following_begins_before_the_agent_knows_the_task(tmp_path: Path) 
     assert agents.troubles == []
 
 
-async def test_only_a_stopped_task_of_a_service_may_have_lost_its_log(tmp_path: Path) -> None:
+async def test_only_a_task_of_a_service_that_never_ran_may_lack_its_log(tmp_path: Path) -> None:
     agents, old = Agents(tmp_path), view("old", LastStatus.STOPPED)
     agents.write("new", ["up"])
     agents.errors["old"] = LogsRemoved("removed")
@@ -124,6 +124,10 @@ async def test_only_a_stopped_task_of_a_service_may_have_lost_its_log(tmp_path: 
         await agents.logs([old], is_one_task=True)
     with pytest.raises(LogsAway, match="1 of 2"):
         await agents.logs([view("old"), view("new")])
+    ran = view("old", LastStatus.STOPPED)
+    ran.status = SimpleNamespace(started_at=1.0, stopped_at=2.0)
+    with pytest.raises(LogsAway, match="1 of 2"):
+        await agents.logs([ran, view("new")])
     agents.errors["old"] = LogsAway("serves no logs", is_gone=True)
     with pytest.raises(LogsAway, match="1 of 2"):
         await agents.logs([old, view("new")])
