@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from math import inf
 
 import trio
@@ -13,8 +14,9 @@ from cluster.controller import Context, Key, Result
 from cluster.controller.runtime import Shelled, Surroundings
 from cluster.keys import Kind
 from cluster.state import ClusterState
-from cluster.status import problems
+from cluster.status import backups, problems
 from cluster.status.problems import Problem
+from journal.errors import JournalError
 from journal.offers import Offer
 from journal.status import NodeStatus
 
@@ -43,7 +45,8 @@ class HealthAlarms(Shelled):
             await trio.sleep(LOOK_S)
             answers = (await surroundings.journal.statuses(timeout_s=ASK_TIMEOUT_S)).values()
             statuses = [answer for answer in answers if isinstance(answer, NodeStatus)]
-            self._of_journal = list(problems.of_journal(statuses))
+            verdicts = list(problems.of_journal(statuses))
+            self._of_journal = verdicts and verdicts + await _of_backups(surroundings, statuses)
             surroundings.wake(KEY)
 
     def keys(self, context: Context) -> Iterable[Key]:
@@ -122,6 +125,13 @@ class _Timers:
         if self._now < (due_at := min(self._due[change].values())):
             self.next_at = min(self.next_at, due_at)
         return self._now >= due_at
+
+
+async def _of_backups(surroundings: Surroundings, statuses: list[NodeStatus]) -> list[Problem]:
+    newest = max(statuses, key=lambda status: status.applied)
+    with trio.move_on_after(ASK_TIMEOUT_S), suppress(JournalError):
+        return await backups.backup_problems(surroundings.journal, newest, surroundings.wall())
+    return [Problem(backups.COPY_ALARM, None), Problem(backups.KEY_ALARM, None)]
 
 
 def _kind_of(problem: Problem) -> str:

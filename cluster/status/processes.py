@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator
 from journal.model.clocks import agree, majority_time, skew_text
 from journal.model.heartbeats import LEVEL, TTL_S
 from journal.status import Alarm, NodeStatus
+from journal.util.endpoints import host_of
 
 NO_SCHEDULER = "No scheduler is running"
 NO_JOB_SCHEDULER = "No scheduler of this version is running, and earlier ones do not start jobs: upgrade them"
@@ -66,6 +67,12 @@ def warnings(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:
     for (program, name), errors in sorted(failing.items()):
         yield from (Alarm("controller", f"{program} {name}: {error}") for error in errors)
     yield from _node_clocks(statuses, now)
+
+
+def is_local(status: NodeStatus) -> bool:
+    """Return whether all of a cluster's nodes are on loopback, as those of ``synod up`` are."""
+    hosts = [host_of(member.endpoint) for member in status.members]
+    return all(host in ("localhost", "::1") or host.startswith("127.") for host in hosts)
 
 
 def unsafe_settings(statuses: Collection[NodeStatus]) -> Iterator[Alarm]:

@@ -48,11 +48,13 @@ from journal.node.disk.reclaim import make_room_to_install
 from journal.paxos.membership import Membership
 from journal.program import logs
 from journal.program.compiled import check_compiled
+from journal.program.escrow import escrow_keys
 from journal.program.issued import record_issued
 from journal.program.node_tls import find_identity, keeper_of, life_of
 from journal.program.options import NodeOptions as NodeOptions
 from journal.program.options import membership_of
 from journal.program.process import free_cycles, reuse_large_buffers
+from journal.program.reader_backups import record_reader_backups
 from journal.program.rejoin import (
     OtherNodes,
     finish,
@@ -365,6 +367,8 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         if access is not None:
             tasks.append(keeper_of(node, access, log).run)
             tasks.append(partial(record_issued, node, access, origin, log))
+            tasks.append(partial(escrow_keys, node, access, log))
+            tasks.append(partial(record_reader_backups, server.edge, access, log))
             tasks.append(partial(sweep_retired, node, access, log))
         calm_the_collector()
         reuse_large_buffers()

@@ -4,6 +4,7 @@
 ``authority/*.pem``   one CA per file, with its key (``Authority.pack``); named by its fingerprint
 ``tokens/*.json``     join tokens that ``synod init`` created before the journal existed
 ``issued/*.pem``      certificates signed offline, until the node has recorded them in the journal
+``recovery.pub``      the public half of a new cluster's recovery key, until the journal has it
 ====================  ===================================================================================
 """
 
@@ -22,6 +23,7 @@ from journal.util.files import exists
 AUTHORITIES = "authority"
 TOKENS = "tokens"
 ISSUED = "issued"
+RECOVERY_PUBLIC_KEY = "recovery.pub"
 OPERATOR = "operator"
 """The name of the first operator's identity directory, which is inside the first node's."""
 
@@ -77,6 +79,10 @@ class Keyring:
     def issued(self) -> list[Path]:
         """Return the files of certificates that were signed offline and are not yet in the journal."""
         return sorted((self._folder / ISSUED).glob("*.pem"))
+
+    def note_recovery_key(self, public_key: str) -> None:
+        """Store the public half of a new cluster's recovery key, for the node to record in the journal."""
+        write_atomically(self._folder / RECOVERY_PUBLIC_KEY, public_key.encode(), 0o600)
 
     def token(self, digest: str) -> Token | None:
         """Return the join token with this digest if it is stored on disk rather than in the journal."""

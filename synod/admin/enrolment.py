@@ -19,6 +19,7 @@ from journal.security.grants import Grant
 from journal.security.identity import Role, identity
 from journal.security.keyring import OPERATOR as OPERATOR
 from journal.security.keyring import Keyring
+from journal.security.recovery import RecoveryKey
 from journal.security.registrar import Registrar
 from journal.security.tokens import JoinToken
 from journal.security.vault import Vault
@@ -95,6 +96,13 @@ def make_authority(
     ring.note_issued(registrar.write(person, (), operator_home))
     registrar.write(identity(cluster, Role.NODE, str(node)), [host], home)
     return authority
+
+
+def first_recovery_key(home: Path) -> RecoveryKey:
+    """Create the recovery key of a cluster whose CA is new in ``home``. Only its public half stays there."""
+    key = RecoveryKey()
+    Keyring(home).note_recovery_key(key.public_key)
+    return key
 
 
 def _folder_of(node: int, members: Mapping[int, str], first: int, first_folder: Path) -> Path:

@@ -56,6 +56,11 @@ def mismatch(space: Space, cluster: str, folder: Path) -> str:
     return ""
 
 
+def count_sealed(space: Space) -> int:
+    """Return the number of encrypted values in a key space."""
+    return sum(1 for page in _pages(space) for _sealed in sealed_in(page))
+
+
 def _cluster_of(folder: Path) -> str:
     try:
         return Credentials(folder).identity.cluster

@@ -1,6 +1,6 @@
 """Rotates the key that encrypts secrets.
 
-1. Every member stores a new key, and does not use it.
+1. Every member stores a new key, and does not use it. The leader encrypts it to the recovery key, if any.
 2. Every member switches to it.
 3. Each sealed value is encrypted again, by an offer that is conditional on its record.
 4. All of that is read back.
@@ -31,6 +31,7 @@ from journal.security.vault import key_id_of, new_key
 from journal.status import NodeMember
 from synod.admin.identities import revoked_names
 from synod.admin.members import statuses_of
+from synod.admin.recovery import stored_contents, wait_until_stored
 from synod.admin.sealed import Sealed, sealed_in
 
 CALL_S = 10.0
@@ -111,6 +112,8 @@ async def rotate(journal: Journal, access: Access, tell: Tell) -> Rotation:
         (pb.KeysRequest(use=key), "not every node has switched to the new key"),
     )
     for request, outcome in steps:
+        if request.use and await stored_contents(journal):  # no backup may have a value without its key
+            await wait_until_stored(journal, lambda contents: key in contents.sealing)
         _require(await node_keys(journal, access, request), outcome)
     for _ in range(PASSES_MAX):
         tell(f"encrypting with key {key}")

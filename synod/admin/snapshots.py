@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import socket
+import time
 from collections.abc import Callable
 from contextlib import aclosing
 from pathlib import Path
 
+import trio
+
 from cluster.keys import Kind, parse
+from cluster.status.processes import is_local
 from journal.client import Journal
 from journal.errors import JournalError
+from journal.model.backup_copies import Copy, copy_offer
+from journal.program.places import outlives_servers
+from journal.security.identity import Role
 from journal.snapshots.file import SnapshotWriter
 from journal.snapshots.format import Header
 from journal.snapshots.verify import verify_file
@@ -39,6 +47,16 @@ async def save(
         if not report.is_whole:
             raise JournalError(f"the snapshot that the node sent is corrupt: {report.findings[0]}")
     return header, records, writer.bytes
+
+
+async def note_copy(journal: Journal, file: Path) -> None:
+    """Record a saved snapshot in the journal if it would outlive the servers. Raises ``JournalError``."""
+    if journal.credentials is not None and journal.credentials.identity.role is Role.READER:
+        return  # it cannot write, so the node that served it has done this
+    status = await journal.status()
+    endpoints = [member.endpoint for member in status.members]
+    if not is_local(status) and await trio.to_thread.run_sync(outlives_servers, file, endpoints):
+        await journal.offer(copy_offer(Copy(socket.gethostname(), time.time())))
 
 
 def is_agent_alive(key: bytes) -> bool:

@@ -29,9 +29,10 @@ from journal.util.endpoints import endpoint_of, host_port
 from journal.util.files import exists
 from journal.util.transports import GRPCIO
 from synod.admin import enrolment
-from synod.admin.enrolment import IDENTITY, OPERATOR, found, keys_of
+from synod.admin.enrolment import IDENTITY, OPERATOR, first_recovery_key, found, keys_of
 from synod.admin.identities import all_identities
 from synod.admin.profiles import update_bundle
+from synod.admin.recovery import notice
 from synod.cli.common import Target, shown_path, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.joining import certificate_hours_option
@@ -143,9 +144,9 @@ def init(
 ) -> None:
     """Initialize a secure cluster.
 
-    Creates the CA, certificates for the first node and an operator, and a join token for every other
-    process, then prints the command that starts each. A token can be used once, within an hour. If --dir
-    holds an existing cluster without TLS, it prints how to secure that one.
+    Creates the CA, the recovery key, certificates for the first node and an operator, and a join token for
+    every other process, then prints the command that starts each. A token can be used once, within an hour.
+    If --dir holds an existing cluster without TLS, it prints how to secure that one.
     """
     if not members:
         raise misuse("--members is empty")
@@ -181,12 +182,15 @@ def init(
             direct=direct,
         )
     )
-    endpoints = ",".join(members.values())
+    endpoints, recovery_key = ",".join(members.values()), first_recovery_key(home)
     if as_json:
         places = {"identity": str(home), "operator": str(home / OPERATOR), "endpoints": endpoints}
-        emit_json({**places, "starts": [start._asdict() for start in starts]})
+        emit_json(
+            {**places, "starts": [start._asdict() for start in starts], "recovery_key": recovery_key.reveal()}
+        )
         return
     click.echo(f"Created the CA of cluster {cluster}. The only copy of its key is in {shown_path(home)}.\n")
+    click.echo(notice(recovery_key))
     what = "Run each of these on its machine"
     if is_upgrade:
         what = "Restart the nodes with these options, one at a time and this one first"

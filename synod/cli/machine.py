@@ -22,7 +22,7 @@ from synod import __version__
 from synod.admin.identities import revoke
 from synod.admin.members import statuses_of
 from synod.cli.common import Target, target_options, with_journal
-from synod.cli.failures import CommandFailed, misuse, unavailable
+from synod.cli.failures import CommandFailed, misuse, unavailable, validating
 from synod.cli.machine_restore import follow_restore, restore
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, restarts_agent, say
 from synod.cli.machine_traits import trait_options, with_traits
@@ -30,7 +30,7 @@ from synod.cli.options import DIRECTORY, Duration, InSeconds, examples, machine_
 from synod.cli.output import clock, emit, emit_table, warn
 from synod.cli.providers import parse_providers
 from synod.local.state import NoCluster
-from synod.machine import backups, encryption, enrol, host, leaving, roster, running
+from synod.machine import backups, encryption, enrol, host, leaving, roster, running, sftp
 from synod.machine.folder import HOW_TO_JOIN, MachineError, MachineFolder
 from synod.machine.foreground import Foreground
 from synod.machine.managers import Systemd
@@ -72,8 +72,8 @@ def machine() -> None:
 def create(cluster: str, roles: tuple[str, ...], address: str, foreground: bool, **traits: Any) -> None:
     """Create a secure cluster, with this machine as its first server.
 
-    Installs and starts the programs as systemd units; without systemd it runs them in the foreground. Prints
-    the command that joins two more machines.
+    Installs and starts the programs as systemd units; without systemd it runs them in the foreground. Shows
+    the recovery key, and prints the command that joins two more machines.
     """
     identity(cluster, Role.NODE, "1")  # raises for what is no id
     folder = MachineFolder()
@@ -306,19 +306,29 @@ def _server() -> MachineFolder:
     return folder
 
 
-@machine.command(epilog=examples("sudo synod machine backup --to /mnt/backups --hours 1 --keep 48"))
+@machine.command(epilog=examples("sudo synod machine backup --copy-to sftp:nas:/backups --hours 1 --keep 48"))
+@option(
+    "--copy-to",
+    metavar="sftp:HOST:DIR",
+    help="Copy this and later backups to a machine that is not a server; 'off' ends that.",
+)
 @option("--to", "place", type=DIRECTORY, help="Directory for this and later backups.")
 @option("--hours", "every_s", type=InSeconds(0.1, 8760, "hours"), help="Time between backups.  [at first: 6]")
 @option("--keep", type=click.IntRange(1), help="Number of backups to keep.  [at first: 4]")
-@option("--keys", "keys_dir", type=DIRECTORY, help="Directory for a copy of the cluster's secret keys.")
-def backup(place: Path | None, every_s: float | None, keep: int | None, keys_dir: Path | None) -> None:
+@option("--keys", "keys_dir", type=DIRECTORY, help="Directory for an unencrypted copy of the cluster's keys.")
+def backup(
+    copy_to: str | None, place: Path | None, every_s: float | None, keep: int | None, keys_dir: Path | None
+) -> None:
     """Take a backup on this server now.
 
-    The options also apply to its scheduled backups.
+    The options also apply to its scheduled backups. Each backup carries the cluster's keys, encrypted to the
+    recovery key.
     """
     folder = _server()
     with folder.locked():
         it = folder.read()
+        if copy_to is not None:
+            it = it._replace(copy_to=_checked_copy_place(folder, copy_to))
         if keys_dir is not None:
             backups.check_keys_place(folder, keys_dir)
             it = it._replace(keys_dir=str(keys_dir.absolute()))
@@ -333,6 +343,19 @@ def backup(place: Path | None, every_s: float | None, keep: int | None, keys_dir
             it._replace(backup_every_s=every_s or it.backup_every_s, backups_kept=keep or it.backups_kept)
         )
         click.echo(f"saved and verified {backups.back_up(folder)}")
+    if it.copy_to:
+        say(f"copied it to {it.copy_to}")
+
+
+def _checked_copy_place(folder: MachineFolder, text: str) -> str:
+    """Return the value of ``--copy-to`` as the machine stores it."""
+    if text == "off":
+        return ""
+    with validating("--copy-to"):
+        place = sftp.parse_place(text)
+    members = roster.on_journal(folder, Journal.members)
+    backups.check_elsewhere(place, [member.endpoint for member in members])
+    return text
 
 
 machine.add_command(restore)
@@ -352,5 +375,5 @@ def tend() -> None:
     running.look_after(folder)
     if SERVER in it.roles:
         running.renew_operator(folder)
-        if backups.is_due(folder, it):
+        if backups.is_due(folder, it) or backups.has_old_keys(folder, it):
             click.echo(f"saved and verified {backups.back_up(folder)}")

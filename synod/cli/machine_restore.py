@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -14,9 +15,11 @@ from journal.security.keyring import Keyring
 from journal.status import NodeStatus
 from journal.util.endpoints import endpoint_of, is_endpoint
 from journal.util.files import exists
+from synod.admin.backup_keys import read_backup_keys
 from synod.cli.failures import misuse
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
 from synod.cli.options import DIRECTORY, FILE, examples, machine_options, option, unknown_tasks_option
+from synod.cli.recovery_key import recovered_keys, recovery_key_option
 from synod.machine import backups, host, restoring, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import Manager
@@ -28,17 +31,19 @@ from synod.machine.restoring import Backup
     epilog=examples(
         "sudo synod machine restore db1-3f2a-20260301T020000Z.synod     on one server",
         "sudo synod machine restore                                     then on each other",
-        "sudo synod machine restore FILE --keys /mnt/keys               on a new machine",
+        "sudo synod machine restore FILE --recovery-key -               on a new machine",
     )
 )
 @click.argument("file", type=FILE, required=False)
-@option("--keys", "keys_dir", type=DIRECTORY, help="On a new machine: the copy of `machine backup --keys`.")
+@recovery_key_option
+@option("--keys", "keys_dir", type=DIRECTORY, help="Instead of that: the copy of `machine backup --keys`.")
 @unknown_tasks_option("What to do with tasks that were started after the backup.")
 @option("--server", default="", metavar="IP", help="Where the cluster was restored, if that address is new.")
 @option("--force", is_flag=True, help="Go on although an old node still runs, and may have newer data.")
 @machine_options
 def restore(
     file: Path | None,
+    key_file: str,
     keys_dir: Path | None,
     unknown_tasks: str,
     server: str,
@@ -51,14 +56,15 @@ def restore(
 
     With FILE the journal starts again from that backup, on this machine alone, and later writes are lost.
     Without FILE this machine goes over to the running cluster, and a server's node joins it as a new member.
-    All processes keep their identities. --roles, --address and --foreground are for a new machine.
+    All processes keep their identities. --recovery-key, --roles, --address and --foreground are for a new
+    machine.
     """
     host.require_root()
     folder, more = MachineFolder(), [endpoint_of(server, NODE_PORT)] if server else []
     if not all(map(is_endpoint, more)):
         raise misuse(f"--server {server!r} is not an address")
     if file is None:
-        if keys_dir or roles or address or foreground or unknown_tasks != "keep":
+        if key_file or keys_dir or roles or address or foreground or unknown_tasks != "keep":
             raise misuse("only --server and --force can be used without FILE")
         folder.read()
         with changing(folder, folder.read) as manager:
@@ -71,7 +77,14 @@ def restore(
             f"there is no file {file}", "".join(f"The newest beside it is {it}" for it in beside[-1:])
         )
     backup = restoring.read_backup(file)
-    with changing(folder, partial(_plan, folder, backup, keys_dir, roles, address, foreground)) as manager:
+    if key_file and keys_dir:
+        raise misuse("give either --recovery-key or --keys")
+    with ExitStack() as stack:
+        decrypted = stack.enter_context(ExitStack())
+        if key_file:
+            keys_dir = decrypted.enter_context(recovered_keys(key_file, read_backup_keys(file).envelopes))
+        plan = partial(_plan, folder, backup, keys_dir, roles, address, foreground)
+        manager = stack.enter_context(changing(folder, plan))
         is_half_done = not force and restoring.is_half_done(folder, backup)
         nodes = restoring.answering(folder, [*backup.endpoints, *more], keys_dir)
         _require_gone(folder.read(), nodes, force=force, is_half_done=is_half_done)
@@ -81,6 +94,7 @@ def restore(
             keys = keys_dir or folder.identity("node")
             restoring.restore_node(folder, manager, backup, keys, UnknownTasks(unknown_tasks.upper()))
             say(f"restored revision {backup.header.revision} from {file}")
+        decrypted.close()  # in the foreground, this command runs on
         manager.start("node", options_of(folder.read(), "node", str(folder.path)))
         running.await_probe(folder, manager, "node", say)
         _finish(folder, manager)
@@ -89,8 +103,8 @@ def restore(
             say("For machines that are gone, and what was on them, see docs/guides/backup-and-recovery.md.")
         if (it := folder.read()).at(NODE_PORT) not in backup.endpoints:
             say(f"This address may be new to them: then run it with `--server {it.address}` on all.")
-        if keys_dir is not None and not it.keys_dir:
-            say("This machine keeps no copy of the keys yet: run `synod machine backup --to DIR --keys DIR`.")
+        if keys_dir is not None and not it.copy_to:
+            say("Its backups stay on this machine until you run `synod machine backup --copy-to …`.")
 
 
 def _plan(
@@ -113,7 +127,7 @@ def _plan(
             raise MachineError("this machine is not a server", "Restore on a server, or on a new machine.")
         return planned(folder, cluster, address, host.own_address, foreground)
     if keys_dir is None:
-        hint = "A backup holds no keys: name the copy of `synod machine backup --keys` with --keys DIR."
+        hint = "A new machine needs --recovery-key, or for an older backup the copy of the keys: --keys DIR."
         raise MachineError("this machine is not part of a cluster", hint)
     it = planned(folder, cluster, address, host.own_address, foreground)
     it = folder.write(prepared(it, roles and (SERVER, *roles), list(ROLES))[0])

@@ -37,6 +37,7 @@ def rotate_key(target: Target, status: bool) -> int:
     from journal.errors import Unavailable
     from journal.security.access import Access
     from journal.security.credentials import Tls
+    from synod.admin.recovery import stored_contents
     from synod.admin.sealing import rotate
     from synod.cli.identities import credentials_of
 
@@ -57,8 +58,10 @@ def rotate_key(target: Target, status: bool) -> int:
         done._asdict() | {"unreadable": unreadable},
         f"key {done.key} is in use on every node ({', '.join(map(str, done.nodes))});"
         f" values encrypted with it and verified: {done.values}",
-        "Back up a node's identity directory again, as `synod machine backup --keys` does:"
-        " older copies cannot restore new snapshots.",
+        "New backups carry it, encrypted to the recovery key."
+        if with_journal(target, stored_contents)
+        else "Older copies of the keys cannot restore new backups. Run `synod recovery-key`, so that backups"
+        " carry the keys.",
         f"The old key can still decrypt earlier history, until `synod compact {done.revision}`.",
     )
     if unreadable:

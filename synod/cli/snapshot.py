@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,8 @@ import trio
 
 from cluster.syntax.sizes import size
 from journal.client import Journal
+from journal.errors import JournalError
+from journal.program.exposure import is_public
 from journal.security.identity import identity
 from journal.security.registrar import Registrar
 from journal.snapshots.file import reading
@@ -24,10 +27,10 @@ from journal.snapshots.verify import Report
 from journal.snapshots.verify import verify as verify_path
 from journal.space import Space
 from journal.types import Revision
-from journal.util.files import is_dir
 from synod.admin import snapshots
-from synod.admin.enrolment import IDENTITY, carry_over, keys_of
-from synod.admin.restored_keys import mismatch
+from synod.admin.backup_keys import generated, read_backup_keys
+from synod.admin.enrolment import carry_over, keys_of
+from synod.admin.restored_keys import count_sealed, mismatch
 from synod.cli.common import Target, shown_path, target_options, with_journal
 from synod.cli.failures import DONE, FAILED, CommandFailed, misuse
 from synod.cli.options import (
@@ -41,6 +44,7 @@ from synod.cli.options import (
     option,
 )
 from synod.cli.output import emit, progress, warn
+from synod.cli.recovery_key import recovered_keys, recovery_key_option
 from synod.cli.survivors import (
     from_folder_option,
     gathered,
@@ -51,6 +55,12 @@ from synod.cli.survivors import (
     require_new,
     salvage_json,
     salvage_text,
+)
+
+GIVE_KEYS = "Nothing was restored. Give --recovery-key, or --keys with an old node's identity directory."
+NO_IDENTITIES = (
+    "Like the old nodes they have no identities, so at these addresses each needs --tls off, which lets"
+    " anyone in. To secure them, see docs/guides/security.md."
 )
 
 
@@ -81,7 +91,8 @@ def save(target: Target, file: Path) -> None:
     """Save a consistent snapshot of the journal.
 
     It holds everything acknowledged before it began: keys with their retained history, leases and client
-    sessions. FILE appears only when it is complete and synced.
+    sessions. It also holds the cluster's secret keys, encrypted to the recovery key. FILE appears only when
+    it is complete and synced, and only you can read it.
 
     With --from-folder it reads the data directories of stopped nodes, without changing them, and reports
     what may be missing.
@@ -89,7 +100,12 @@ def save(target: Target, file: Path) -> None:
 
     async def run(journal: Journal) -> tuple[Header, int, int]:
         with progress(f"saving to {file}", quiet=target.as_json) as tell:
-            return await snapshots.save(journal, file, lambda done: tell(size(done) if done else "checking"))
+            saved = await snapshots.save(journal, file, lambda done: tell(size(done) if done else "checking"))
+        try:
+            await snapshots.note_copy(journal, file)
+        except JournalError as error:
+            warn(f"the cluster could not record this backup, so its alarm about backups stays: {error}")
+        return saved
 
     require_new(file)
     header, records, count = with_journal(target, run, forever=True)
@@ -103,7 +119,7 @@ def save(target: Target, file: Path) -> None:
 
 @snapshot.command(
     epilog=examples(
-        "synod snapshot restore backup.synod --dir restored",
+        "synod snapshot restore backup.synod --dir restored --recovery-key key.txt",
         "synod snapshot restore backup.synod --dir restored --revision 4711   as it was then",
         "synod snapshot restore backup.synod --dir /var/lib/synod --only 1 --cluster prod-2 \\",
         "  --members 1=10.0.0.1:7401,2=10.0.0.2:7401,3=10.0.0.3:7401      on each machine its own node",
@@ -145,17 +161,18 @@ def save(target: Target, file: Path) -> None:
     "Earlier history is not readable.  [default: 1000000000 if an address is one of the old "
     "cluster's, else 0]",
 )
+@recovery_key_option
 @option(
     "--keys",
     type=EXISTING_DIRECTORY,
     metavar="DIR",
-    help="An old node's identity directory, or a copy: the new nodes get certificates and can decrypt "
-    "the old secrets.  [default: that of a --from-folder; else none]",
+    help="Instead of --recovery-key: an old node's identity directory, or a copy."
+    "  [default: that of a --from-folder]",
 )
 @option(
     "--ignore-key-mismatch",
     is_flag=True,
-    help="Restore even if the keys cannot decrypt all secrets; those secrets are lost.",
+    help="Restore even without keys that decrypt all secrets; those secrets are lost.",
 )
 @json_option
 def restore(
@@ -167,6 +184,7 @@ def restore(
     only: tuple[int, ...],
     at: int | None,
     raise_by: int | None,
+    key_file: str,
     keys: Path | None,
     ignore_key_mismatch: bool,
     as_json: bool,
@@ -175,6 +193,8 @@ def restore(
 
     Prints the commands that start its nodes. With --from-folder in place of FILE, it recovers a cluster
     that lost its majority: it merges the surviving data directories, and reports what may be missing.
+
+    A secure cluster stays secure: it gets its old keys or, if it has no secrets that need them, a new CA.
     """
     unknown = sorted(set(only) - members.keys())
     if unknown:
@@ -185,14 +205,20 @@ def restore(
         raise misuse("name either a snapshot FILE, or --from-folder with the directories of stopped nodes")
     name = cluster or f"restored-{secrets.token_hex(4)}"
     folders = {node: folder / f"node-{node}" for node in sorted(only or members)}
-    keys = _keys(keys, from_folders, name)
+    if key_file and keys:
+        raise misuse("give either --recovery-key or --keys")
+    keys = None if key_file else _keys(keys, from_folders, name)
+    has_old_keys = bool(keys or key_file)
 
-    async def run(file: Path) -> tuple[Header, int]:
+    async def run(file: Path, keys: Path | None) -> tuple[Header, int]:
         above = raise_by
         if above is None:
             above = RAISE_BY if reuses_address(file, members.values()) else 0
         with reading(file) as reader:
             old = reader.header.cluster
+        check = partial(_check_keys, keys, old, ignore_key_mismatch) if keys and has_old_keys else None
+        if not has_old_keys:
+            check = partial(_check_no_secrets, old, ignore_key_mismatch)
         with progress(f"restoring {file}", quiet=as_json) as tell, no_empty(folder):
             header = await restore_file(
                 file,
@@ -202,18 +228,20 @@ def restore(
                 at=None if at is None else Revision(at),
                 raise_by=above,
                 on_progress=tell,
-                check=None if keys is None else partial(_check_keys, keys, old, ignore_key_mismatch),
+                check=check,
                 is_presence=snapshots.is_agent_alive,
             )
             return header, above
 
     salvage: Salvage | None = None
-    if file is not None:
-        header, above = trio.run(run, file)
-    else:
-        with gathered(from_folders, folder, as_json) as (found, salvage):
-            header, above = trio.run(run, found)
-    operator = carry_over(Registrar(keys), name, members, folders) if keys is not None else None
+    with ExitStack() as stack:
+        if file is None:
+            file, salvage = stack.enter_context(gathered(from_folders, folder, as_json))
+        keys = keys or stack.enter_context(
+            _keys_for(file, key_file, name, is_partial=len(folders) < len(members))
+        )
+        header, above = trio.run(run, file, keys)
+        operator = carry_over(Registrar(keys), name, members, folders) if keys is not None else None
     commands = [
         f"synod node --node {node} --dir {shown_path(path)} --listen {members[node]} --cluster {name}"
         for node, path in folders.items()
@@ -238,21 +266,46 @@ def restore(
         "Start its nodes:",
         *(f"  {command}" for command in commands),
         "Add the old nodes' other options, such as --direct-listen and --http-listen.",
-        "Without --keys they have no certificates: anyone can connect, and no secret can be decrypted."
-        if operator is None
-        else f"Use --identity {shown_path(operator)}. All other programs need new join tokens.",
+        "" if has_old_keys or operator is None else "The old keys were not given, so it has a new CA.",
+        operator and f"Use --identity {shown_path(operator)}. All other programs need new join tokens.",
+        NO_IDENTITIES if operator is None and any(map(is_public, members.values())) else "",
     )
+
+
+@contextmanager
+def _keys_for(file: Path, key_file: str, cluster: str, *, is_partial: bool) -> Iterator[Path | None]:
+    """Yield a directory with a snapshot's decrypted keys, or new ones; None for an open cluster's."""
+    stored = read_backup_keys(file)
+    if not key_file and not stored.is_secure:
+        yield None
+        return
+    identity(cluster, "node", "1")
+    if not key_file and is_partial:
+        raise CommandFailed(
+            "the snapshot is of a secure cluster, and with --only each machine would create another CA",
+            hint=f"{GIVE_KEYS} Or omit --only, and move each directory to its machine.",
+        )
+    with recovered_keys(key_file, stored.envelopes) if key_file else generated(cluster) as keys:
+        yield keys
 
 
 def _keys(keys: Path | None, from_folders: tuple[Path, ...], cluster: str) -> Path | None:
     """Return the folder with the old cluster's keys, if there is one. It fails before any folder is made."""
-    own = (each / IDENTITY for each in from_folders if is_dir(each / IDENTITY))
+    own = filter(None, map(keys_of, node_folders(from_folders)))
     folder = (keys_of(keys) or keys) if keys else next(own, None)
     if folder is None:
         return None
     identity(cluster, "node", "1")
     Registrar(folder).node_keys()
     return folder
+
+
+def _check_no_secrets(cluster: str, is_ignored: bool, space: Space) -> None:
+    if count := count_sealed(space):
+        why = f"the {count} encrypted values of cluster {cluster}, such as secrets, need its keys"
+        if not is_ignored:
+            raise CommandFailed(why, hint=f"{GIVE_KEYS} --ignore-key-mismatch gives those values up.")
+        warn(why)
 
 
 def _check_keys(keys: Path, cluster: str, is_ignored: bool, space: Space) -> None:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from cluster.status.processes import unsafe_settings, warnings
+from cluster.status.processes import is_local, unsafe_settings, warnings
 from journal.errors import JournalError
 from journal.model.retention import SET_COMMAND
 from journal.once import statuses
@@ -59,24 +59,32 @@ def is_confined(access: Access | None) -> bool:
 
 
 def journal_alarms(views: Sequence[NodeView], target: Callable[[], Target]) -> list[str]:
-    """Return an alarm for each unconfined agent beside a node and each late backup, or why that is unknown.
+    """Return the alarms about unconfined agents beside nodes and about backups, or why they are unknown.
 
     Nodes without TLS have no keys. With ``--tls local`` they trust everybody on their machine by design.
     """
-    said = [view.said for view in views if view.said and view.said.tls in ("require", "allow")]
-    if not any(status.leader for status in said):
+    said = [view.said for view in views if view.said]
+    has_keys = any(status.tls in ("require", "allow") for status in said)
+    led = [status for status in said if status.leader]
+    if not led:
         return []  # nothing can be read, and the nodes' rows say so
+    if not has_keys and all(map(is_local, led)):
+        return []
+    from cluster.status.backups import backup_problems
     from synod.admin.exposure import exposures
     from synod.machine.roster import late_backups
 
     members = {int(member.node): member.endpoint for status in said for member in status.members}
 
     async def find(journal: Journal) -> list[str]:
-        return [*map(str, await exposures(journal, members)), *await late_backups(journal)]
+        exposed = await exposures(journal, members) if has_keys else []
+        problems = await backup_problems(journal, led[0], time.time())
+        texts = [problem.text for problem in problems if problem.text]
+        return [*map(str, exposed), *await late_backups(journal), *texts]
 
     try:
         # A node without power would use up the whole timeout.
         answering = tuple(view.endpoint for view in views if view.said)
         return with_journal(target()._replace(endpoints=answering), find)
     except (JournalError, CommandFailed) as error:
-        return [f"could not check whether tasks can read a node's keys: {error}"]
+        return [f"could not check the backups, or whether tasks can read a node's keys: {error}"]

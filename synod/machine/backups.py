@@ -1,20 +1,25 @@
-"""A server's scheduled snapshots, and its copy of the cluster's keys."""
+"""A server's scheduled snapshots, their copies on another machine, and its copy of the cluster's keys."""
 
 from __future__ import annotations
 
 import shutil
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
+import trio
+
 from journal.client import Journal
-from journal.security.authority import write_atomically
-from journal.security.credentials import TRUSTED
+from journal.model.backup_copies import Copy, copy_offer
+from journal.program import places
 from journal.security.keyring import Keyring
 from journal.security.registrar import Registrar
 from journal.security.vault import Vault
 from journal.util.files import exists
+from synod.admin.backup_keys import write_authorities
+from synod.admin.recovery import stored_contents
 from synod.admin.snapshots import save
-from synod.machine import disk, roster
+from synod.machine import disk, roster, sftp
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import Machine
 
@@ -24,7 +29,11 @@ SPARE_BYTES = 512 << 20
 
 def saved(folder: MachineFolder, machine: Machine) -> list[Path]:
     """Return this machine's backups, the newest last."""
-    return sorted(_place(folder, machine).glob(f"{machine.name}-*Z.synod"))
+    return sorted(_place(folder, machine).glob(_pattern(machine)))
+
+
+def _pattern(machine: Machine) -> str:
+    return f"{machine.name}-*Z.synod"
 
 
 def is_due(folder: MachineFolder, machine: Machine) -> bool:
@@ -32,8 +41,26 @@ def is_due(folder: MachineFolder, machine: Machine) -> bool:
     return not files or not 0 <= time.time() - files[-1].stat().st_mtime < machine.backup_every_s
 
 
+def has_old_keys(folder: MachineFolder, machine: Machine) -> bool:
+    """Return whether the recovery key or the CA has changed since this server's last backup.
+
+    A backup from before a new sealing key is still complete. Machines no longer trust one with an old CA.
+    """
+
+    async def run(journal: Journal) -> bool:
+        server = (await roster.servers(journal)).get(machine.name)
+        return server is not None and server.backup_keys != await _keys_label(journal)
+
+    return roster.on_journal(folder, run)
+
+
+async def _keys_label(journal: Journal) -> str:
+    contents = await stored_contents(journal)
+    return " ".join((contents.public_key, *contents.authorities[-1:])) if contents else ""
+
+
 def back_up(folder: MachineFolder) -> Path:
-    """Save and verify a snapshot, note that in the journal, and delete the oldest ones."""
+    """Save, verify and copy a snapshot, note that in the journal, and delete the oldest ones."""
     with folder.locked("backup-lock", waits=True):  # a scheduled one may be under way
         return _back_up(folder)
 
@@ -56,20 +83,48 @@ def _back_up(folder: MachineFolder) -> Path:
         if free < needed:
             hint = "Make room, or choose another place with `synod machine backup --to DIR`."
             raise MachineError(f"{place} has {free >> 20} MiB free; a backup needs {needed >> 20}", hint)
+        keys_label = await _keys_label(journal)  # before the snapshot, which then has these or newer ones
         await save(journal, file)
         if machine.keys_dir:  # after the snapshot, so that they open all of it
             copy_keys(folder, Path(machine.keys_dir))
         if server := (await roster.servers(journal)).get(machine.name):
-            now = server._replace(backup_every_s=machine.backup_every_s, backup_due_since=time.time())
+            now = server._replace(
+                backup_every_s=machine.backup_every_s, backup_due_since=time.time(), backup_keys=keys_label
+            )
             await roster.note(journal, machine.name, now)
+        nodes = [member.endpoint for member in await journal.members()]
+        if place_elsewhere := await trio.to_thread.run_sync(_copy_out, machine, file, nodes):
+            copy = Copy(place_elsewhere, time.time(), machine.backup_every_s)
+            await journal.offer(copy_offer(copy, machine.name))
 
     try:
         roster.on_journal(folder, run)
-    finally:  # also if the keys could not be copied: that may go on for long
+    finally:  # also if a copy failed: that may go on for long
         others = [each for each in saved(folder, machine) if each != file] if exists(file) else []
         for old in others[: max(len(others) + 1 - machine.backups_kept, 0)]:
             old.unlink()
     return file
+
+
+def _copy_out(machine: Machine, file: Path, nodes: Sequence[str]) -> str:
+    """Copy a backup if the machine is set to; return the place beyond the servers that has it, if any."""
+    if not machine.copy_to:
+        return str(file.parent) if places.outlives_servers(file, nodes) else ""
+    place = sftp.parse_place(machine.copy_to)
+    check_elsewhere(place, nodes)
+    place.upload(file)
+    place.delete_oldest(_pattern(machine), machine.backups_kept)
+    return machine.copy_to
+
+
+def check_elsewhere(place: sftp.Place, nodes: Sequence[str]) -> None:
+    """Refuse a place for copies that would be lost with the servers. ``nodes``: their endpoints."""
+    host = place.host()
+    if not places.addresses_of(host):
+        raise MachineError(f"the host {host} is unknown")
+    if not places.is_elsewhere(host, places.server_addresses(nodes)):
+        hint = "Name a machine that runs no node, at best at another site."
+        raise MachineError(f"{host} is one of the servers, and its copies would be lost with them", hint)
 
 
 def _place(folder: MachineFolder, machine: Machine) -> Path:
@@ -99,8 +154,5 @@ def copy_keys(folder: MachineFolder, place: Path) -> None:
     own = Registrar(folder.identity("node"))
     authorities, sealing = own.node_keys()
     place.mkdir(mode=0o700, parents=True, exist_ok=True)
-    Keyring(place).add_authorities(authorities)
-    trusted = own.trusted(None)
-    write_atomically(place / TRUSTED, b"".join(trusted), 0o600)  # or a key that nobody trusts might sign
-    Keyring(place).delete_older_than(trusted[0])
+    write_authorities(place, authorities, own.trusted(None))
     Vault.install(place, sealing)

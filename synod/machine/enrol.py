@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -29,9 +29,10 @@ from journal.security.records import Token
 from journal.security.tokens import SECRET_BYTES
 from journal.storage.identity import open_folder
 from journal.types import NodeId
-from synod.admin.enrolment import make_authority
+from synod.admin.enrolment import first_recovery_key, make_authority
 from synod.admin.identities import create_token, keep_tokens
 from synod.admin.members import LOOK_INTERVAL_S, ensure, is_refusal, settled
+from synod.admin.recovery import notice
 from synod.machine import disk, marks, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import NODE_PORT, SERVER, Machine
@@ -57,12 +58,13 @@ async def create_machine_token(
     return token
 
 
-def found(folder: MachineFolder, machine: Machine) -> Machine:
-    """Make the CA and the node of a new cluster. Nothing has run yet, so a half-made one is discarded."""
+def found(folder: MachineFolder, machine: Machine, say: Callable[[str], None]) -> Machine:
+    """Make a new cluster's CA, recovery key and node. Nothing has run, so a half-made one is discarded."""
     for path in (folder.identity("node"), folder.identity("operator")):
         shutil.rmtree(path, ignore_errors=True)
     home, operator = folder.identity("node"), folder.identity("operator")
     make_authority(machine.cluster, 1, machine.address, home, machine.name, operator, LIFE)
+    say(notice(first_recovery_key(home)))  # before the node exists, or an interruption could lose it unseen
     folder.set_endpoints([machine.at(NODE_PORT)])
     return _make_node(folder, machine._replace(node=1), {1: machine.at(NODE_PORT)}, joins=False)
 

@@ -31,7 +31,17 @@ FOLDER = "/var/lib/synod-machine"
 HOW_TO_JOIN = "Run `synod machine create` on the first machine, and `synod join TOKEN` on the others."
 _ENDPOINTS = "SYNOD_ENDPOINTS="
 _LISTS = ("roles", "wanted", "placement", "providers", "attributes")
-_LATER = ("placement", "providers", "zone", "attributes", "gpus", "wireguard", "no_confine", "dynamic_ports")
+_LATER = (
+    "copy_to",
+    "placement",
+    "providers",
+    "zone",
+    "attributes",
+    "gpus",
+    "wireguard",
+    "no_confine",
+    "dynamic_ports",
+)
 """Fields that are written only if they are used: earlier releases refuse a file that has them."""
 
 

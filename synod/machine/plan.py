@@ -40,6 +40,8 @@ class Machine(NamedTuple):
     """Empty: ``backups`` in the machine's directory."""
     backup_every_s: float = 6 * 3600.0
     backups_kept: int = 4
+    copy_to: str = ""
+    """Where each backup is copied, as ``sftp:HOST:DIR``. Empty: nowhere."""
     keys_dir: str = ""
     """Where each backup puts a copy of the cluster's keys. Empty: nowhere."""
     mark: str = ""

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import trio
 
+from cluster.status.backups import LATE_S
 from journal import sync
 from journal.client import ClientConfig, Journal, connect
 from journal.offers import Offer, Put, prefix_range
@@ -21,8 +22,6 @@ from synod.machine.voters import next_voter
 
 SERVERS = b"synod/machine/"
 CALL_S = 30.0
-LATE_S = 600.0
-"""How long a backup may take, beyond a missed one, before it is alarmed."""
 
 
 class Server(NamedTuple):
@@ -31,6 +30,8 @@ class Server(NamedTuple):
     backup_every_s: float
     backup_due_since: float
     """When its last backup was verified; before the first, when it joined. Seconds since 1970."""
+    backup_keys: str = ""
+    """Which recovery key opens its last backup, and the newest CA in that."""
 
 
 def on_journal[T](folder: MachineFolder, use: Callable[[Journal], Awaitable[T]]) -> T:
@@ -65,7 +66,7 @@ async def servers(journal: Journal) -> dict[str, Server]:
             said = json.loads(record.value)
             times = float(said["backup_every_s"]), float(said["backup_due_since"])
             found[key.removeprefix(SERVERS).decode()] = Server(
-                int(said["node"]), str(said["address"]), *times
+                int(said["node"]), str(said["address"]), *times, str(said.get("backup_keys", ""))
             )
     return found
 

@@ -52,7 +52,7 @@ def set_up(folder: MachineFolder, manager: Manager, say: Say) -> None:
     if machine.is_node_made or not machine.is_founder:  # otherwise there is no cluster to ask yet
         machine = encryption.follow_cluster(folder, machine)
     if SERVER in machine.roles and not machine.is_node_made:
-        machine = enrol.found(folder, machine) if machine.is_founder else enrol.add_node(folder)
+        machine = enrol.found(folder, machine, say) if machine.is_founder else enrol.add_node(folder)
     for program in machine.programs:
         if not folder.has_identity(program):
             enrol.admit(folder, machine, program)

@@ -56,7 +56,9 @@ class SiteWithPast(NewSite):
         m2.ok("synod service rm elder --force --wait")
         for task in tasks(m2):
             m2.ok(f"synod stop {task} --wait")
-        assert "alarm" not in m2.ok("synod status --wait").err
+        m2.ok("synod recovery-key")
+        [alarm] = re.findall("alarm: .*", m2.ok("synod status --wait").err)
+        assert "no backup exists on another machine" in alarm
 
     def _create_with_release(self):
         """The archive of 95b224d9 has the packages of 30b723e8, which differs only in tests and docs."""

@@ -174,6 +174,8 @@ class Edge:
         self.audit = Audit(None)
         self.note_certificate: Callable[[Caller, bytes], None] = lambda _caller, _pem: None
         """Gets the certificate of each admitted connection."""
+        self.snapshot_readers = set[str]()
+        """The hosts of readers that have fetched a whole snapshot, until that is recorded."""
         self.guard: Guard | None = None
         """The authorization check; None allows everything."""
 

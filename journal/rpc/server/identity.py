@@ -48,6 +48,7 @@ from journal.security.records import (
     revoked_key,
     token_key,
 )
+from journal.security.recovery import ENVELOPES, newest_contents
 from journal.security.registrar import Registrar, fingerprint_of, hosts_for
 from journal.security.rotation import following, waits_for
 from journal.security.tokens import digest_of
@@ -55,6 +56,7 @@ from journal.security.tokens import digest_of
 _PAGE_KEYS = 1_000
 _PAGE_BYTES = 1024 * 1024
 
+IN_BACKUPS = "the leader to encrypt the new CA to the recovery key"
 AWAITED_MANY, AWAITED_PAUSE_S = 20, 2.0
 
 
@@ -340,9 +342,13 @@ class IdentityService:
     def _waits_for(self, authorities: Authorities) -> list[str]:
         if not authorities.is_rotating:
             return []
+        newest = fingerprint_of(authorities.trusted[-1].encode())
+        in_backups = newest_contents(self._read(ENVELOPES))
+        if not authorities.signs and in_backups is not None and newest not in in_backups.authorities:
+            return [IN_BACKUPS]
         return waits_for(
             authorities,
-            fingerprint_of(authorities.trusted[-1].encode()),
+            newest,
             [member.node for member in self._node.newest_members],
             {who: read_issued(value) for who, value in self._all(ISSUED)},
             {who: revoked_below(value) for who, value in self._all(REVOKED)},

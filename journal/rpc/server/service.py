@@ -45,6 +45,7 @@ from journal.security.policy import Caller
 from journal.snapshots.serve import SnapshotPart
 from journal.status import PeerStatus
 from journal.types import NodeId, Revision, Slot
+from journal.util.endpoints import host_of
 
 GROWING_SCANS_MAX = 32
 """Limit on the Scan calls that hold a partial page in memory. Further ones end their page after one step."""
@@ -385,7 +386,7 @@ class Service:
         )
 
     async def read_snapshot(
-        self, request: admin_pb2.ReadSnapshotRequest, _caller: Caller
+        self, request: admin_pb2.ReadSnapshotRequest, caller: Caller
     ) -> admin_pb2.ReadSnapshotReply:
         if not 0 < request.view <= INT64_MAX:
             raise InvalidRequest("view", f"must be from 1 to {INT64_MAX}")
@@ -394,6 +395,8 @@ class Service:
         part: SnapshotPart = await self._edge.answer(
             lambda reply: self._node.read_snapshot(request.view, request.after, reply)
         )
+        if part.end is not None and caller.identity is not None and caller.identity.role == "reader":
+            self._edge.snapshot_readers.add(host_of(caller.address))
         return admin_pb2.ReadSnapshotReply(
             header=part.header.pack(), records=part.records, end=b"" if part.end is None else part.end.pack()
         )

@@ -101,6 +101,9 @@ def test_the_fourth_instance_gets_the_fourth_task_and_strangers_get_nothing(
             assert [http.get(url, auth=key).status_code for url in (plain, secure)] == [400, 200]
             assert synod(*up, "--allow-plaintext").code == 0 and synod(*up).code == 0
             assert [http.get(plain, auth=auth).status_code for auth in (key, None)] == [200, 401]
+            until(
+                lambda: "--allow-plaintext sends access keys" in synod("status", "--dir", str(tmp_path)).err
+            )
             with http.stream("GET", f"http://127.0.0.1:{state}/v1/stream/instances", auth=key) as stream:
                 assert stream.status_code == 200
                 assert synod("user", "rm", "tool", "--dir", str(tmp_path)).code == 0

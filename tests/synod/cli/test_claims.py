@@ -139,6 +139,7 @@ NEEDS_NO_TARGET = {
     "del key": "deleting is idempotent, as released: it claims a revision, and no more",
     "retention set": "it acts on the whole cluster",
     "ca rotate": "it acts on the whole cluster",
+    "recovery-key": "it acts on the whole cluster",
     "secret rotate-key": "it acts on the whole cluster",
     "agent adopt prod": "only a restored cluster knows what it replaces: test_restored.py",
     "scheduler": "a server",

@@ -150,7 +150,9 @@ def two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
         (f"{node} (voter)", ["server", "worker", "edge"], "ok") for node in (1, 2, 3)
     ]
     status = m1.ok("synod status --wait")  # it has not updated its endpoints since the others joined
-    assert "TLS: require" in status.err and "alarm" not in status.err and status.out.count("voter") == 3
+    assert "TLS: require" in status.err and status.out.count("voter") == 3
+    [alarm] = re.findall("alarm: .*", status.err)
+    assert "no backup exists on another machine" in alarm
     assert "is part of cluster main" in m3.ok("synod join -", site.token).out
 
 

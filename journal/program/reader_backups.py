@@ -1,0 +1,38 @@
+"""Records the snapshots that readers have fetched to other machines, since a reader cannot write."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from journal.client import connect
+from journal.errors import JournalError
+from journal.model.backup_copies import Copy, copy_offer
+from journal.security.access import Access, terms
+
+if TYPE_CHECKING:
+    from journal.rpc.server.edge import Edge
+
+POLL_S = 2.0
+
+
+async def record_reader_backups(edge: Edge, access: Access, log: FilteringBoundLogger) -> None:
+    """Run alongside a node until cancelled."""
+    while True:
+        await trio.sleep(POLL_S)
+        while edge.snapshot_readers:
+            from journal.program.places import is_elsewhere, server_addresses  # psutil is slow to import
+
+            host, members = edge.snapshot_readers.pop(), edge.node.newest_members
+            endpoints = [member.endpoint for member in members]
+            if is_elsewhere(host, await trio.to_thread.run_sync(server_addresses, endpoints)):
+                try:
+                    async with connect(
+                        endpoints, cluster=edge.node.config.cluster, **terms(access)
+                    ) as journal:
+                        await journal.offer(copy_offer(Copy(host, time.time())))
+                except JournalError as error:
+                    log.warning("backup.not_recorded", reason=str(error))
