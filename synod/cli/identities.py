@@ -50,7 +50,7 @@ from synod.cli.values import to_json, to_text
 from synod.local.state import DIRECT_PORT_ABOVE
 
 CONFINE_HINT = (
-    "--confine stops tasks from taking over the machine. Omit it only if the agent runs alone there."
+    "--confine stops tasks from taking over the machine. Use --no-confine only if the agent runs alone."
 )
 ROLES = ("node", "operator", "api", "scheduler", "agent", "balancer", "reader", "app")
 """As ``journal.security.identity.Role`` has them; a test compares the two."""
