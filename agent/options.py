@@ -21,7 +21,6 @@ from agent.docker.api import SOCKET_DEFAULT
 from agent.docker.images import ImageLimits
 from agent.host import job_directories
 from agent.host.cgroups import PARENT_DEFAULT
-from agent.logs.archive import BYTES_MAX_DEFAULT, KEEP_DAYS_DEFAULT
 from agent.process.spec import (
     LOG_BUFFER_BYTES_DEFAULT,
     LOG_BYTES_MAX_DEFAULT,
@@ -79,10 +78,9 @@ class AgentOptions(ProgramOptions):
     """How long after its last word an agent counts as connected."""
     keep_stopped_s: float = KEEP_STOPPED_S_DEFAULT
     """How long stopped tasks and their logs are kept."""
-    keep_logs_days: int = KEEP_DAYS_DEFAULT
-    """How long lines are kept in log groups without a retention policy. 0: as long as their tasks."""
-    kept_logs_bytes_max: int = BYTES_MAX_DEFAULT
-    """What they may take on the disk together."""
+    keep_logs_days: int | None = None
+    kept_logs_bytes_max: int | None = None
+    """For both, see ``agent.logs.retention.Limits``."""
     log_bytes_max: int = LOG_BYTES_MAX_DEFAULT
     log_files_max: int = LOG_FILES_MAX_DEFAULT
     """Without ``awslogs``, a log is kept in this many files of this size, unless its definition sets them."""
@@ -163,7 +161,7 @@ class AgentOptions(ProgramOptions):
             if value is not None and value <= 0:
                 raise ValueError(f"{name} must be positive, not {value}")
         for name in ("keep_stopped_s", "keep_logs_days", "kept_logs_bytes_max", "job_data_wait_s"):
-            if getattr(self, name) < 0:
+            if (getattr(self, name) or 0) < 0:
                 raise ValueError(f"{name} must not be negative, but is {getattr(self, name)}")
         if self.cgroup_parent and not _CGROUP.fullmatch(self.cgroup_parent):
             raise ValueError(

@@ -27,6 +27,7 @@ from agent.host.cgroups import Cgroups
 from agent.host.folder import AgentFolder
 from agent.host.scope import SLICE
 from agent.host.size import CPU_UNITS_A_CORE, Size, measure, processes_max, read_or_empty
+from agent.logs.retention import Limits
 from agent.net.network import TaskNetwork
 from agent.options import AgentOptions
 from agent.process import ProcessRuntime
@@ -155,7 +156,7 @@ class _Opener:
             self.folder.path,
             environment=self.environment,
             # What is collected is deleted from a spool, so it can be as large as the store at no cost.
-            logs=replace(logs, buffer_bytes_max=max(logs.buffer_bytes_max, options.kept_logs_bytes_max)),
+            logs=replace(logs, buffer_bytes_max=max(logs.buffer_bytes_max, Limits.of(options).nominal_bytes)),
             cgroups=cgroups,
             bounds=self.bounds,
             file_systems=options.task_file_systems,

@@ -73,6 +73,9 @@ class LogReader(trio.abc.AsyncResource):
         instance = state.instance(view.cluster, view.instance)
         if instance is None or was_released(instance):
             return await self._find_moved(state, view, container, wanted)
+        if instance.status is InstanceStatus.INACTIVE:
+            with suppress(LogsAway):  # if it was removed by force, its agent may still answer
+                return await self._find_moved(state, view, container, wanted)
         address = instance.record.logs
         where = f"the agent of container instance {view.instance} on {instance.record.host or 'its machine'}"
         if not address:

@@ -102,6 +102,8 @@ class Presence:
         """The revision of this agent's latest sign of life; None before the first."""
         self.is_leaving = False
         """Whether this is a pool's machine that is drained or deregistered."""
+        self.status: InstanceStatus | None = None
+        """Of the instance, as last heard."""
         self._cluster, self._instance = self.folder.identity.cluster, self.folder.identity.instance
         self._alive = Alive(incarnation=self.incarnation)
         self._troubles: dict[str, tuple[str, bool]] = {}

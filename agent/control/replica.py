@@ -174,6 +174,7 @@ class InstanceReplica:
     def _hear_instance(self, kind: Kind, value: bytes | None, revision: Revision) -> None:
         if kind is Kind.INSTANCE and value is not None:
             own = self.decode(ContainerInstance, value, "registration")
+            self.presence.status = own.status if own else None
             if own and own.attribute(MACHINE_ATTRIBUTE):
                 self.presence.is_leaving = own.status is not InstanceStatus.ACTIVE
         if kind is Kind.ALIVE and value is not None:

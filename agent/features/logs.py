@@ -16,7 +16,7 @@ from agent.logs.archive import Kept
 from agent.logs.engine import of_engine
 from agent.logs.handover import Handover
 from agent.logs.intake import Intake
-from agent.logs.keeper import LogKeeper
+from agent.logs.keeper import RULES_S, LogKeeper
 from agent.logs.lines import Lines, Wanted
 from agent.logs.parcels import parcel_of
 from agent.logs.preface import with_preface
@@ -39,7 +39,7 @@ class Logs(Feature):
     def __init__(self, context: Context, keeper: LogKeeper) -> None:
         super().__init__(context)
         self._keeper = keeper
-        bytes_max = context.options.kept_logs_bytes_max // OF_JOBS_PART
+        bytes_max = Limits.of(context.options).nominal_bytes // OF_JOBS_PART
         self._of_jobs = JobLogs(context.folder.path, bytes_max, context.feature(Store).keeper.blobs)
         handover = Handover(
             keeper=keeper,
@@ -51,7 +51,7 @@ class Logs(Feature):
             cluster=context.agent.cluster,
             instance=context.agent.instance,
             is_secure=context.access is not None,
-            keeps_logs=context.options.kept_logs_bytes_max > 0,
+            keeps_logs=context.options.kept_logs_bytes_max != 0,
         )
         self._intake = Intake(
             parts=keeper.parts,
@@ -59,16 +59,14 @@ class Logs(Feature):
             instance=handover.instance,
             is_secure=handover.is_secure,
             keeps_logs=handover.keeps_logs,
+            status=lambda: context.agent.presence.status,
         )
 
     @classmethod
     async def open(cls, context: Context) -> Self:
         options, agent, folder = context.options, context.agent, context.folder.path
-        limits = Limits(
-            days=options.keep_logs_days,
-            bytes_max=options.kept_logs_bytes_max,
-            plain_bytes_max=options.log_bytes_max * options.log_files_max,
-        )
+        limits = Limits.of(options)
+        context.watched.unsafe.extend(limits.unsafe())
         source = None if context.engine is None else with_preface(folder, of_engine(context.engine))
         states, adopted, log = agent.machine.containers, agent.machine.adopted, context.log
         create = partial(LogKeeper, folder, source, lambda: agent.local, states, limits, adopted, log=log)
@@ -79,11 +77,16 @@ class Logs(Feature):
     async def run(self) -> None:
         failed = partial(self.context.log.warning, "logs.not_pruned")
         self.context.nursery.start_soon(repeat, self._forget_jobs, JOBS_S, (JournalError, OSError), failed)
+        self.context.nursery.start_soon(repeat, self._warn_if_full, RULES_S, OSError, failed)
         try:
             await self._intake.run(self.context.journal, self.context.log)
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(self._of_jobs.close)
+
+    async def _warn_if_full(self) -> None:
+        warning = await trio.to_thread.run_sync(self._keeper.warning)
+        self.context.agent.presence.set_warning(warning, source="logs")
 
     async def _forget_jobs(self) -> None:
         """A job that has run has a status, which is much smaller than the job."""
@@ -104,7 +107,7 @@ class Logs(Feature):
         return dict.fromkeys(PATHS, Route(self._intake.respond))
 
     async def before_removal(self, local: LocalTask) -> None:
-        if local.task.job is not None and self.context.options.kept_logs_bytes_max:
+        if local.task.job is not None and self.context.options.kept_logs_bytes_max != 0:
             for tries in range(1, KEEP_TRIES + 1):  # each read collects more of a large log of Docker's
                 try:
                     await self._keep(local, local.task.job.job)

@@ -22,8 +22,6 @@ from journal.util.lazy import dataclass
 
 ARCHIVE = "streams"
 """The archive's directory in the agent's."""
-KEEP_DAYS_DEFAULT = 30
-BYTES_MAX_DEFAULT = 1 << 30
 _ABOUT = "stream.json"
 
 

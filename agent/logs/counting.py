@@ -92,6 +92,8 @@ def count(store: Store, request: CountRequest) -> Counts:
     streams = {_id_of(stream): stream for stream in own if stream.last_ms >= since_ms}
     for id in sorted(streams, key=lambda id: marks.get(id, StreamMark()).last_ms):
         stream, after = streams[id], marks.get(id, StreamMark()).end
+        if stream.about.container == PUSHED:
+            after = max(after, stream.state or 0)  # see ``Parts.add``
         if after >= stream.end or tally.is_spent:
             continue
         tally.searched += STREAM_COST_BYTES

@@ -83,7 +83,7 @@ class LogKeeper:
         is on this machine."""
         self._adopted = adopted
         """Waits until ``states`` is right about a container from before the agent's start."""
-        share = (limits.bytes_max or limits.plain_bytes_max) // SEGMENTS_MIN
+        share = (limits.nominal_bytes or limits.plain_bytes_max) // SEGMENTS_MIN
         self._store = Store(folder / STORE, min(SEGMENT_BYTES, max(share, BLOCK_BYTES)))
         self._retention = Retention(self._store, limits)
         self.parts = Parts(self._store, self._retention)
@@ -190,9 +190,13 @@ class LogKeeper:
             if kept.ended_ms >= self._retention.oldest_ms(kept.group, self._now_ms())
         }
 
+    def warning(self) -> str:
+        """See ``Retention.warning``. Blocks, and raises ``OSError``."""
+        return self._retention.warning()
+
     async def would_keep(self, group: str, read_rules: ReadRules) -> bool:
         """Say whether a group ("": none) has any retention for a moved log. Raises ``JournalError``."""
-        if self._limits.days:
+        if self._limits.days != 0:
             return True
         rules = (await read_rules([group])).get(group) if group else None
         return bool(rules and rules.days)

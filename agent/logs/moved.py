@@ -1,7 +1,8 @@
-"""The logs that this agent took over from machines that their pools removed.
+"""The logs that this agent took over from machines that were removed.
 
 They have a store and a size limit of their own. So they displace no line that was written or pushed here,
-and metric filters, which counted them where they were written, never see them.
+and metric filters, which counted them where they were written, never see them. Unless the operator has set a
+size, a log that does not fit is refused, and none is dropped.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import NamedTuple
 
 from agent.logs.archive import Kept
 from agent.logs.lines import Line, Lines, Wanted
+from agent.logs.pages import Page, Position
 from agent.logs.parcels import Parcel
 from agent.logs.retention import Limits, Retention
 from agent.logs.store import BLOCK_BYTES, About, Key, Store
@@ -24,7 +26,11 @@ from journal.util.files import sync_path
 MOVED = "moved-logs"
 """The store's directory in the agent's."""
 MOVED_PART = 2
-"""Its limit is one part in so many of the agent's."""
+"""Its limit is one part in so many of a size that is set."""
+UNGROUPED_DAYS = 30
+"""How long a log is kept that is in no group. It is read by its task, which is forgotten much earlier."""
+STALLED_MS = 3600 * 1000
+"""After this long without a page, an unfinished copy is deleted."""
 
 
 class _Origin(NamedTuple):
@@ -43,32 +49,54 @@ class MovedLogs:
     def __init__(self, folder: Path, limits: Limits) -> None:
         self._folder = folder / MOVED
         self._store = Store(self._folder, BLOCK_BYTES)
-        self._retention = Retention(self._store, replace(limits, bytes_max=limits.bytes_max // MOVED_PART))
-        self._writing = threading.Lock()
+        self._limits = replace(limits, bytes_max=limits.bytes_max and limits.bytes_max // MOVED_PART)
+        self._retention = Retention(self._store, self._limits)
+        self._writing = threading.RLock()
+        self._unfinished: dict[tuple[Key, int], int] = {}
+        """By copy and its end: when ``expire`` first saw it so."""
 
     def put(self, kept: Kept, parcel: Parcel) -> None:
-        """Store a log durably, whole or not at all, unless it is here. Raises ``ValueError`` too."""
-        key = _key(kept.cluster, kept.task, kept.container)
+        """Store a log that came in one request. Raises ``ValueError`` too."""
+        key, lines = _key(kept.cluster, kept.task, kept.container), list(parcel.batches())
+        with self._writing:
+            if not ((stream := self._store.get(key)) and stream.about.is_closed):
+                self._store.remove(key)
+                end = 0
+                for batch in lines:
+                    end = self.add(Page(kept, end, batch, is_last=False)).end
+                self.add(Page(kept, end, (), is_last=True))
+                if parcel.is_cut:
+                    self._store.update(key, has_dropped=True)
+
+    def add(self, page: Page) -> Position:
+        """Store a page if it continues the copy. After the last one, the log is durable and can be read."""
+        kept, key = page.kept, _key(page.kept.cluster, page.kept.task, page.kept.container)
         about = About(
             group=kept.group or f"cluster {kept.cluster}",  # the size limit is shared out by group
             name=kept.name if kept.group else "",
             task=key[0],
             container=key[1],
             created_ms=kept.created_ms,
-            has_dropped=parcel.is_cut,
         )
-        origin = _Origin(kept.cluster, kept.task, kept.container, is_silent=not parcel.pages)
         with self._writing:
-            if (stream := self._store.get(key)) and stream.about.is_closed:
-                return
-            self._store.remove(key)
             self._folder.mkdir(0o700, parents=True, exist_ok=True)  # not for this machine's tasks
-            self._store.create(about)
-            for lines in [[Line(0, 1, kept.ended_ms, b"")]] if origin.is_silent else parcel.batches():
+            stream = self._store.create(about)
+            if stream.about.is_closed or stream.end != page.after:
+                return Position(stream.end, stream.about.is_closed)
+            is_silent = page.is_last and not (page.lines or stream.end)
+            origin = _Origin(kept.cluster, kept.task, kept.container, is_silent)
+            if lines := [Line(0, 1, kept.ended_ms, b"")] if is_silent else page.lines:
+                self._retention.require_room(sum(len(line.data) for line in lines))
                 self._store.append(key, lines, origin)
-            sync_path(self._folder)
-            sync_path(self._folder.parent)
-            self._store.close(key)
+            if page.is_last:
+                sync_path(self._folder)
+                sync_path(self._folder.parent)
+                self._store.close(key)
+            self._make_room()
+            return Position(lines[-1].end if lines else stream.end, page.is_last)
+
+    def _make_room(self) -> None:
+        if self._limits.bytes_max is not None:
             self._retention.make_room()
 
     def read(self, cluster: str, task: str, container: str, wanted: Wanted, now_ms: int) -> Lines | None:
@@ -101,14 +129,18 @@ class MovedLogs:
         return {stream.about.group for stream in self._store.streams()}
 
     def expire(self, rules: Mapping[str, GroupRules], now_ms: int) -> None:
-        """Apply all limits, and remove what an interrupted ``put`` has left."""
-        self._retention.rules = rules
+        """Apply all limits, and remove the copies that nobody goes on with."""
+        streams = self._store.streams()
+        ungrouped = {it.about.group for it in streams if not it.about.name and self._limits.days is None}
+        self._retention.rules = {**rules, **dict.fromkeys(ungrouped, GroupRules(UNGROUPED_DAYS))}
         with self._writing:
-            for stream in self._store.streams():
-                if not stream.about.is_closed:
-                    self._store.remove(stream.key)
+            unfinished = ((it.key, it.end) for it in self._store.streams() if not it.about.is_closed)
+            self._unfinished = {copy: self._unfinished.get(copy, now_ms) for copy in unfinished}
+            for (key, _), since_ms in self._unfinished.items():
+                if now_ms - since_ms >= STALLED_MS:
+                    self._store.remove(key)
             self._retention.expire(now_ms)
-            self._retention.make_room()
+            self._make_room()
 
 
 def _key(cluster: str, task: str, container: str) -> Key:

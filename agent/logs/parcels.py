@@ -1,4 +1,4 @@
-"""The end of a stopped container's log, packed so that one request moves it to another machine.
+"""The end of a job's log, packed so that one request moves it to another machine.
 
 Lines keep their places and times, so readers' tokens and events' ids stay valid.
 """
@@ -64,16 +64,16 @@ async def parcel_of(read: Callable[[Wanted], Awaitable[Lines]]) -> Parcel:
             break
         room = PARCEL_BYTES_MAX - sum(map(len, pages)) if len(pages) < PAGES_MAX else 0
         lines = page.lines
-        while lines and len(packed := await trio.to_thread.run_sync(_packed, lines)) > room:
+        while lines and len(data := await trio.to_thread.run_sync(packed, lines)) > room:
             lines = lines[(len(lines) + 1) // 2 :]
         if not lines:
             return Parcel(pages, is_cut=True)
-        pages.insert(0, packed)
+        pages.insert(0, data)
         before = lines[0].place
     return Parcel(pages, is_cut=False)
 
 
-def _packed(lines: Sequence[Line]) -> bytes:
+def packed(lines: Sequence[Line]) -> bytes:
     return zlib.compress(msgpack.packb([(it.place, it.end, it.at_ms, it.data) for it in lines]))
 
 

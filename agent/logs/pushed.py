@@ -10,13 +10,14 @@ from __future__ import annotations
 import os
 import struct
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
 from typing import NamedTuple
 
 from agent.logs.archive import Kept
 from agent.logs.lines import Line, Lines, Wanted, page_of
+from agent.logs.pages import Page, Position
 from agent.logs.retention import Retention
 from agent.logs.store import PUSHED, About, Store, Stream
 from journal.util.files import sync_path
@@ -37,6 +38,10 @@ class Push(NamedTuple):
     name: str
     ingested_ms: int
     events: Sequence[tuple[int, bytes]]
+
+
+class Draining(OSError):
+    """The machine takes no events, because those that it has may be on their way to another."""
 
 
 class _Zone(NamedTuple):
@@ -70,24 +75,62 @@ class Parts:
     def streams(self) -> list[Stream]:
         return [stream for stream in self.store.streams() if stream.about.container == PUSHED]
 
-    def append(self, part: str, push: Push) -> None:
+    def append(self, part: str, push: Push, is_active: Callable[[], bool] = lambda: True) -> None:
         """Store a batch durably, whole or not at all."""
         now_ms = push.ingested_ms
         about = About(group=push.group, name=push.name, task=part, container=PUSHED, created_ms=now_ms)
         with self._writing:
+            self._admit(push.group, is_active)
             stream = self.store.create(about)
             lines, place = [], stream.end
             for at_ms, message in push.events:
                 data = _TIMES.pack(at_ms, now_ms) + message
                 lines.append(Line(place, place + len(data), max(at_ms, now_ms), data))
                 place += len(data)
-            _widen(stream, lines)  # first: after a crash a range may be too wide, but never too narrow
-            if not stream.end:
-                sync_path(stream.folder.parent)
-                sync_path(stream.folder.parent.parent)
-            self.store.append(stream.key, lines, None)
-            self.store.sync(stream.key)
+            self._write(stream, lines, stream.state)
         self._retention.make_room(stream.key)
+
+    def add(self, page: Page, is_active: Callable[[], bool]) -> Position:
+        """Store a page of another machine's part, if it continues the copy. Raises ``ValueError`` too.
+
+        A part's state is the place up to which metric filters have counted it on other machines.
+        """
+        kept, key = page.kept, (page.kept.task, PUSHED)
+        about = About(
+            group=kept.group, name=kept.name, task=kept.task, container=PUSHED, created_ms=kept.created_ms
+        )
+        if not all(0 <= _timestamp(line) < FIELD_MAX and line.end < FIELD_MAX for line in page.lines):
+            raise ValueError("expected the events of a part")
+        with self._writing:
+            self._admit(kept.group, is_active)
+            if (stream := self.store.get(key)) and stream.about.created_ms != kept.created_ms:
+                self.store.remove(key)  # the part has been emptied since it was here, and has new places
+            stream = self.store.create(about)
+            if stream.end != page.after:
+                return Position(stream.end, is_whole=False)
+            end = page.lines[-1].end if page.lines else stream.end
+            if page.lines:
+                self._write(stream, page.lines, end)
+        self._retention.make_room(key)
+        return Position(end, page.is_last)
+
+    def wait_for_writers(self) -> None:
+        """Return when every batch that was admitted has been stored."""
+        with self._writing:
+            pass
+
+    def _admit(self, group: str, is_active: Callable[[], bool]) -> None:
+        if not is_active():
+            raise Draining("it is being drained")
+        self._retention.require_room_to_push(group)
+
+    def _write(self, stream: Stream, lines: Sequence[Line], counted: int | None) -> None:
+        _widen(stream, lines)  # first: after a crash a range may be too wide, but never too narrow
+        if not stream.end:
+            sync_path(stream.folder.parent)
+            sync_path(stream.folder.parent.parent)
+        self.store.append(stream.key, lines, counted)
+        self.store.sync(stream.key)
 
     def remove(self, part: str) -> None:
         with self._writing:
@@ -156,11 +199,18 @@ def by_place(lines: list[Line], wanted: Wanted) -> list[Line]:
     return sorted(lines, key=lambda line: line.place, reverse=wanted.newest)
 
 
+def _timestamp(stored: Line) -> int:
+    """Return the time by which a part's line is read; -1 if it is malformed."""
+    if not stored.data.startswith(b"\0"):  # a notice of the store
+        return stored.at_ms
+    return _TIMES.unpack_from(stored.data)[0] if len(stored.data) >= _TIMES.size else -1
+
+
 def _widen(stream: Stream, lines: Sequence[Line]) -> None:
     file = os.open(stream.folder / _ZONES, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         for number, within in groupby(lines, lambda line: line.place // ZONE_BYTES):
-            times = [_TIMES.unpack_from(line.data)[0] for line in within]
+            times = list(map(_timestamp, within))
             since_ms, until_ms = _range(os.pread(file, _TIMES.size, number * _TIMES.size))
             times += [since_ms, until_ms - 1] if until_ms else []
             os.pwrite(file, _TIMES.pack(min(times), max(times) + 1), number * _TIMES.size)

@@ -23,10 +23,11 @@ from journal.http import Reply, Request, Respond, json_reply, text
 PATH = "/v1/logs"
 STREAMS_PATH = "/v1/streams"
 PUSHED_PATH, COUNTS_PATH = "/v1/pushed", "/v1/counts"
+PARTS_PATH = "/v1/parts"
 """See ``agent.logs.intake``."""
-PARCELS_PATH, MOVED_PATH = "/v1/parcels", "/v1/moved"
+PARCELS_PATH, MOVED_PATH, PAGES_PATH = "/v1/parcels", "/v1/moved", "/v1/pages"
 """See ``agent.logs.handover``."""
-PATHS = (PATH, STREAMS_PATH, PUSHED_PATH, COUNTS_PATH, PARCELS_PATH, MOVED_PATH)
+PATHS = (PATH, STREAMS_PATH, PUSHED_PATH, COUNTS_PATH, PARTS_PATH, PARCELS_PATH, MOVED_PATH, PAGES_PATH)
 OFF = "off"
 SMALL_LOGS_MAX, SMALL_LINES_MAX, SMALL_S_MAX = 100, 500, 3.0
 

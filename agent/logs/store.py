@@ -168,7 +168,7 @@ class Store:
     """All streams of one agent. Every method that writes may raise ``OSError``, and can be called again."""
 
     def __init__(self, folder: Path, segment_bytes: int = SEGMENT_BYTES) -> None:
-        self._folder = folder
+        self.folder = folder
         self._segment_bytes = segment_bytes
         self._lock = threading.RLock()
         self._streams: dict[Key, Stream] = {}
@@ -206,7 +206,7 @@ class Store:
         key = about.task, about.container
         with self._lock:
             if key not in self._streams:
-                folder = folder_of(self._folder, key)
+                folder = folder_of(self.folder, key)
                 folder.mkdir(parents=True, exist_ok=True)
                 write_json(str(folder / _ABOUT), asdict(about))
                 self._set(Stream(folder, about))

@@ -10,6 +10,7 @@ import trio
 
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError
+from api.commands.deregistration import deregister
 from api.commands.session import Failed, Json, Misused, Rejected, Session, validating
 from api.ecs.strategies import listing, strategies_in_use
 from cluster import offers
@@ -201,7 +202,7 @@ async def delete_pool(session: Session, *, cluster: str, name: str, force: bool 
 async def release_from_pool(
     session: Session, *, cluster: str, name: str, machines: tuple[str, ...], force: bool = False
 ) -> Json:
-    """Have machines of a pool stopped, without a drain. ``force``: whatever they hold or run."""
+    """Have machines of a pool stopped, once their logs are moved. ``force``: whatever they hold or run."""
     await session.permissions.require_all([Need("synod:ReleaseFromPool")])
     await session.require_cluster(cluster)
     if not 1 <= len(machines) <= MACHINES_PER_OFFER_MAX:
@@ -227,7 +228,13 @@ async def release_from_pool(
             changes.decide(Act.RELEASE, sorted(changes.touched), why)
         return offer_of([changes]), None
 
-    await change(session.journal, await session.feed(), decide)
+    feed = await session.feed()
+    if not force:
+        decide(feed.state)  # it raises before anything is changed
+        for member in Census(feed.state, cluster, session.wall()).pools[name].members:
+            if member.name in names and member.instance and member.instance.record.logs:
+                await deregister(session, cluster, member.instance.id)
+    await change(session.journal, feed, decide)
     await session.warn_no_scheduler()
     return {"cluster": cluster, "name": name, "released": names}
 

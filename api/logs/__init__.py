@@ -4,7 +4,7 @@ Lines stay with the agent whose container wrote them, and are asked for when som
 task a stream is kept for as long as its group says. A task's stream is ``prefix/container/task-id``.
 Pushed events (``writing``, ``batches``) are with agents too, which ``homes`` chooses.
 ``unused`` deletes the streams that nobody needs. ``counter`` feeds the metrics of ``filters``.
-``mover`` takes tasks' logs off the machines that pools remove.
+``handover`` takes all logs off a machine: for ``mover`` if a pool removes it, else for ``leaving``.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from api.aws.parameters import handlers_in
 from api.cloudwatch.rights import to_put
 from api.core.calls import Background, Call, Service
 from api.logs import counter, events, filters, groups, mover, policies, writing
-from cluster import keys
 from cluster.iam.containment import excess
 from cluster.iam.documents import Statement
 from cluster.records.logs import log_prefixes
@@ -96,7 +95,7 @@ SERVICE = Service(
     },
     errors=NAMES,
     background=lambda api: Background(
-        [groups.Deletions(keys.LOG_GROUPS, api.settings.sweep_interval_s), mover.Mover(api)],
+        [groups.Deletions(api.settings.sweep_interval_s, lambda: api.live.state), mover.Mover(api)],
         [counter.Counter(api).run],
     ),
 )

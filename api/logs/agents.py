@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 import httpx
 import msgpack
@@ -12,8 +13,9 @@ from agent.client.logs import LogReader, LogsAway
 from agent.logs.archive import Kept
 from agent.logs.counting import CountRequest, Counts
 from agent.logs.lines import Lines, Wanted, notice, page_of
+from agent.logs.pages import Page, Position
 from agent.logs.pushed import Push, by_place, event_line
-from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PARCELS_PATH, PUSHED_PATH
+from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PARCELS_PATH, PARTS_PATH, PUSHED_PATH
 from agent.logs.store import PUSHED
 from api.logs.homes import machine_of
 from api.logs.streams import PartView, Source
@@ -30,7 +32,7 @@ class AgentTooOld(LogsAway):
 
 
 class NotKept(LogsAway):
-    """No machine that was considered keeps such logs, so trying again does not help."""
+    """No machine that was considered keeps such logs, or has room for them."""
 
 
 class LogAgents(LogReader):
@@ -56,10 +58,7 @@ class LogAgents(LogReader):
             line = event_line(view.id, view.since_ms, 0, view.since_ms, why.data)
             return page_of(filter(wanted.fits, [line]), wanted)[0]
         response = await self._ask(instance, {"part": view.id, **wanted.to_query()})
-        try:
-            return Lines.from_map(response.json())
-        except (ValueError, TypeError, KeyError) as error:
-            raise LogsAway(f"the server at {instance.record.logs} is not an agent") from error
+        return _decoded(instance, response, Lines.from_map)
 
     async def page(self, state: ClusterState, sources: Sequence[Source], wanted: Wanted) -> Lines:
         """Return a page of a stream, out of all its sources."""
@@ -86,11 +85,24 @@ class LogAgents(LogReader):
         return counts
 
     async def everything(self, instance: InstanceView) -> list[Kept]:
-        response = await self._ask(instance, {}, path=PARCELS_PATH)
-        try:
-            return [Kept.from_map(each) for each in response.json()["streams"]]
-        except (ValueError, TypeError, KeyError) as error:
-            raise LogsAway(f"the server at {instance.record.logs} is not an agent") from error
+        """Return the logs of all containers."""
+        return _decoded(instance, await self._ask(instance, {}, path=PARCELS_PATH), _streams)
+
+    async def parts(self, instance: InstanceView) -> list[Kept]:
+        return _decoded(instance, await self._ask(instance, {"group": ""}), _streams)
+
+    async def stop_intake(self, instance: InstanceView) -> None:
+        """Wait until a drained machine stores no more pushed events."""
+        await self._ask(instance, {}, path=PARTS_PATH)
+
+    async def read_part(self, instance: InstanceView, part: str, wanted: Wanted) -> Lines:
+        """Return a page of pushed events as they are stored."""
+        response = await self._ask(instance, {"part": part, **wanted.to_query()}, path=PARTS_PATH)
+        return _decoded(instance, response, Lines.from_map)
+
+    async def put_page(self, instance: InstanceView, page: Page, path: str) -> Position:
+        response = await self._ask(instance, {}, await trio.to_thread.run_sync(page.pack), path)
+        return _decoded(instance, response, lambda it: Position(int(it["end"]), bool(it["is_whole"])))
 
     async def parcel(self, instance: InstanceView, kept: Kept) -> bytes:
         query = {"cluster": kept.cluster, "task": kept.task, "container": kept.container}
@@ -118,3 +130,14 @@ class LogAgents(LogReader):
             kind = NotKept if response.status_code == httpx.codes.INSUFFICIENT_STORAGE else LogsAway
             raise kind(f"{where}: {response.text[:200].strip()}")
         return response
+
+
+def _decoded[T](instance: InstanceView, response: httpx.Response, decode: Callable[[Any], T]) -> T:
+    try:
+        return decode(response.json())
+    except (ValueError, TypeError, KeyError) as error:
+        raise LogsAway(f"the server at {instance.record.logs} is not an agent") from error
+
+
+def _streams(listing: Any) -> list[Kept]:
+    return [Kept.from_map(each) for each in listing["streams"]]

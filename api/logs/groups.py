@@ -23,9 +23,10 @@ from api.logs.streams import LogStream, families_of
 from cluster import keys
 from cluster.arn import name_in
 from cluster.controller.scan import Page, Scan
+from cluster.records import InstanceStatus
 from cluster.records.events import readable
 from cluster.records.logs import GroupRules, LogGroup, LogGroupDeletion, without_prefix
-from cluster.state import InstanceView
+from cluster.state import ClusterState, InstanceView
 from cluster.update import transact
 from journal.client.transactions import Transaction
 from journal.offers import Delete, Offer, prefix_range
@@ -36,7 +37,9 @@ _UNSUPPORTED_FILTERS = "dataSources fieldIndexNames logGroupTags"
 STANDARD = "STANDARD"
 _NO_KMS = {"kmsKeyId": "there is no KMS, and lines are stored in plaintext; encrypt the agents' disks"}
 DELETION_KEPT_S = 31 * 24 * 3600
-"""An agent that is away for longer does not hear of a deletion; by default the lines have expired by then."""
+"""At least. Then a record goes once every agent is connected, and so has erased the lines."""
+ERASED_S = 600
+"""How long an agent that has returned gets to read the deletions."""
 RETENTION_DAYS = (
     *(1, 3, 5, 7, 14, 30, 60, 90, 120, 150, 180, 365, 400, 545, 731),
     *(1096, 1827, 2192, 2557, 2922, 3288, 3653),
@@ -204,7 +207,16 @@ class Deletions(Scan):
 
     name = "log-deletions"
 
+    def __init__(self, interval_s: float, state: Callable[[], ClusterState]) -> None:
+        super().__init__(keys.LOG_GROUPS, interval_s)
+        self._state = state
+
     def expire(self, page: Page, now: float) -> Mapping[bytes, Offer]:
+        state = self._state()
+        views = (view for cluster in state.cluster_names() for view in state.instances(cluster))
+        for view in (it for it in views if it.record.logs and it.status is not InstanceStatus.INACTIVE):
+            if view.alive is None or view.alive.record.connected_at > now - ERASED_S:
+                return {}
         return {
             key: Offer((Delete(key),), expect=((key, item.mod),), label="forget a log deletion")
             for key, item in page

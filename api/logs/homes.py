@@ -29,32 +29,35 @@ def may_store(teams: Collection[str], group: str, cluster: str, tenants: Collect
     return not any(fnmatchcase(cluster, team) for team in teams)
 
 
-def candidates(
+def ranked(
     state: ClusterState, teams: Collection[str], group: str, stream: PushedStream
 ) -> list[InstanceView]:
-    """Return the machines to try, best first: those that will stay, and of them the one last added to it.
+    """Return the ACTIVE machines that may store a stream: first those of no pool, then the one last added.
 
     Every API process comes to the same order, and different streams spread over the machines.
     """
 
-    def rank(view: InstanceView) -> tuple[bool, bool, int, str]:
+    def rank(view: InstanceView) -> tuple[bool, int, str]:
         part = stream.part_on(view.cluster, view.id)
-        is_leaving, is_of_pool = (
-            view.status is not InstanceStatus.ACTIVE,
-            MACHINE_ATTRIBUTE in view.attributes,
-        )
-        return is_leaving, is_of_pool, -part.number if part else 0, digest(stream.id + view.id)
+        return MACHINE_ATTRIBUTE in view.attributes, -part.number if part else 0, digest(stream.id + view.id)
 
-    has_room = len(stream.parts) < PARTS_MAX or bool(_lost(state, stream))
     usable = (
         view
         for cluster in state.cluster_names()
         if may_store(teams, group, cluster, state.shares(cluster))
         for view in state.instances(cluster)
-        if view.connected and view.record.logs and view.status is not InstanceStatus.INACTIVE
-        if has_room or stream.part_on(cluster, view.id)
+        if view.record.logs and view.status is InstanceStatus.ACTIVE
     )
     return sorted(usable, key=rank)
+
+
+def candidates(
+    state: ClusterState, teams: Collection[str], group: str, stream: PushedStream
+) -> list[InstanceView]:
+    """Return the machines to try for a stream's next events, best first."""
+    has_room = len(stream.parts) < PARTS_MAX or bool(_lost(state, stream))
+    views = (view for view in ranked(state, teams, group, stream) if view.connected)
+    return [view for view in views if has_room or stream.part_on(view.cluster, view.id)]
 
 
 def with_part(state: ClusterState, stream: PushedStream, view: InstanceView, now_ms: int) -> PushedStream:

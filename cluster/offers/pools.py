@@ -31,7 +31,14 @@ def machine_failed(cluster: str, pool: str, at: At[Machine], error: str) -> Offe
 
 def logs_moved(cluster: str, pool: str, at: At[Machine], loss: str) -> Offer:
     """Report that a machine need not wait for its logs any longer. ``loss``: why some were not moved."""
-    return change_machine(cluster, pool, at, replace(at.record, log_loss=loss[:ERROR_CHARACTERS_MAX]))
+    moved = replace(at.record, log_loss=loss[:ERROR_CHARACTERS_MAX], log_hold="")
+    return change_machine(cluster, pool, at, moved)
+
+
+def logs_held(cluster: str, pool: str, at: At[Machine], why: str) -> Offer | None:
+    """Report why a machine's logs have nowhere to go; None if its record says so already."""
+    held = replace(at.record, log_hold=why[:ERROR_CHARACTERS_MAX])
+    return None if held == at.record else change_machine(cluster, pool, at, held)
 
 
 def machine_stopped(cluster: str, pool: str, at: At[Machine], now: float) -> Offer:

@@ -22,6 +22,8 @@ GRACE_S_DEFAULT = 60.0
 """How long an agent may be away before its tasks are lost."""
 LOW_DISK = "the disk of"
 """Begins an agent's warning about free space."""
+LOGS_FULL = "its logs are near what its disk allows"
+"""Begins an agent's warning that lines are dropped within their retention, or soon will be."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -149,6 +149,8 @@ class Machine(Record):
     """Since when it has been drained and empty, and has waited for its logs to be moved."""
     log_loss: str | None = None
     """Why logs could not be moved; "": all were. None until an API process has reported."""
+    log_hold: str = ""
+    """Why logs that must be kept have no machine to go to."""
 
     @property
     def awaits_handover(self) -> bool:

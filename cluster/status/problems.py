@@ -9,7 +9,7 @@ from math import inf
 from typing import NamedTuple
 
 from cluster.records import Deployment, InstanceStatus, LastStatus, RolloutState, ServiceStatus
-from cluster.records.instances import GRACE_S_DEFAULT, LOW_DISK
+from cluster.records.instances import GRACE_S_DEFAULT, LOGS_FULL, LOW_DISK
 from cluster.records.jobs import JobState
 from cluster.records.schedules import RunState
 from cluster.records.services import UNABLE
@@ -170,9 +170,8 @@ def _of_machine(view: InstanceView) -> Iterator[Problem]:
         return
     alive = view.alive.record
     yield Problem(subject, alive.trouble and f"{name} is not ready: {alive.trouble}", GRACE_S_DEFAULT)
-    yield Problem(
-        f"{subject}/disk", f"{name}: {alive.warning}" if LOW_DISK in alive.warning else "", BROKEN_S
-    )
+    lacks_room = LOW_DISK in alive.warning or LOGS_FULL in alive.warning
+    yield Problem(f"{subject}/disk", f"{name}: {alive.warning}" if lacks_room else "", BROKEN_S)
 
 
 def _starved_job(state: ClusterState, view: ScheduleView, now: float) -> str:

@@ -1,4 +1,4 @@
-"""Chooses the machines that receive tasks' logs when a pool removes their machine. PURE.
+"""Chooses the machines that receive tasks' logs when their machine is removed. PURE.
 
 No record says where a log went. Writers and readers compute the same order of machines, so a reader usually
 finds it at the first. Only two clusters qualify, so no other cluster's machine can pass off a log as moved.
@@ -17,8 +17,8 @@ from cluster.state import ClusterState, InstanceView
 
 COMMON_CLUSTER: Final = "default"
 """Its machines take the logs of every cluster."""
-HANDOVER_S_MAX: Final = 120.0
-"""How long an empty machine waits for its logs to be moved."""
+STILL_MOVING: Final = "Logs are still being moved"
+"""Begins the error of a deregistration that has made progress, and is to be repeated."""
 
 
 def may_hold(teams: Collection[str], holder: str, cluster: str) -> bool:

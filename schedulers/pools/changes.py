@@ -82,7 +82,7 @@ class Changes:
     def move(self, member: Member, state: MachineState, reason: str = "", **fields: Any) -> None:
         """Give a machine another state, and its instance the status that goes with it."""
         at, instance = self.pool.view.machines[member.name], member.instance
-        fields |= {"emptied_at": None, "log_loss": None}
+        fields |= {"emptied_at": None, "log_loss": None, "log_hold": ""}
         fields |= {"instance": instance.id} if instance else {}
         if member.is_in(MachineState.DRAINING) and state is MachineState.JOINED:
             fields["undrained"] = at.record.undrained + 1

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from cluster.pools.providers import providers_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import MachineState
-from cluster.storage.log_homes import HANDOVER_S_MAX
 from journal.util.text import counted
 from schedulers.pools.members import Census, Member
 from schedulers.pools.outlook import Outlook
@@ -21,7 +20,7 @@ def obstacles(census: Census, outlook: Outlook) -> Iterator[str]:
     pool, record, status = outlook.pool, outlook.pool.record, outlook.pool.status
     wanted = (it for it in pool.members if it.machine and it.machine.is_wanted)
     unused = (it for it in wanted if pool.size > pool.ceiling or not (it.is_connected or it in pool.running))
-    if kept := sum(bool(census.keeps(it)) for it in unused):
+    if kept := sum(bool(census.keeps(it) or (it.machine and it.machine.log_hold)) for it in unused):
         command = f"synod pool release {pool.name} MACHINE"
         yield f"it keeps {counted(kept, 'machine')} only for what would be lost: see `{command}`"
     if pool.is_deleted:
@@ -64,9 +63,12 @@ def why_there(census: Census, outlook: Outlook, member: Member) -> str:
     if instance is None or instance.status is InstanceStatus.INACTIVE:
         data = census.data_on(machine.instance) if machine else ""
         return "its instance was deregistered" + (f", but it {data}" if data else "") + missing
-    if machine is not None and machine.emptied_at is not None and not census.keeps(member):
-        left_s = max(0.0, machine.emptied_at + HANDOVER_S_MAX - census.now)
-        return f"it goes when the API has moved its tasks' logs, or in {left_s:.0f} s"
+    if machine and machine.emptied_at is not None and not machine.is_missing and not census.keeps(member):
+        if not instance.connected:
+            return "its agent is disconnected, but it may hold logs that were not moved"
+        if machine.log_hold:
+            return f"it stays until its logs expire or can be moved: {machine.log_hold}"
+        return "it goes when an API process has moved its logs"
     if not instance.connected and machine is not None:
         kept, left_s = census.keeps(member), member.lost_at - census.now
         when = f"; it is given up in {left_s:.0f} s" if 0 < left_s < float("inf") else ""
@@ -83,6 +85,8 @@ def why_there(census: Census, outlook: Outlook, member: Member) -> str:
 
 def _why_not_yet(census: Census, outlook: Outlook, place: int) -> str:
     pool, record = outlook.pool, outlook.pool.record
+    if pool.size == 1 and any(it.machine and it.machine.log_hold for it in pool.draining):
+        return "it takes the logs of drained machines"
     if place < pool.size - outlook.desired:
         since = next(iter(pool.status.surplus_times[place:]), census.now)
         left_s = since + record.idle_s - census.now if record.size is None else 0.0

@@ -8,7 +8,6 @@ from math import inf
 
 from cluster.records.pools import RESERVATIONS_MAX, Act, MachineState, Reservation
 from cluster.records.shares import SERVICE
-from cluster.storage.log_homes import HANDOVER_S_MAX
 from schedulers.pools.changes import Changes
 from schedulers.pools.members import Member
 from schedulers.pools.outlook import Forecast, Outlook
@@ -54,7 +53,16 @@ class Resize:
                 changes.move(member, MachineState.JOINED)
                 changes.decide(Act.UNDRAIN, [member.name], why)
                 lacking -= 1
+        if len(held := self._held()) > 1 and not (self._pool.size or changes.touched):
+            changes.move(held[0], MachineState.JOINED)
+            changes.decide(
+                Act.UNDRAIN, [held[0].name], "it takes the logs of the others, so that they can go"
+            )
         return bool(changes.touched)
+
+    def _held(self) -> list[Member]:
+        """Return the empty machines whose logs have nowhere to go."""
+        return [it for it in self._pool.draining if it.machine and it.machine.log_hold]
 
     def _why_needed(self, member: Member) -> str:
         if kept := self._census.keeps(member):
@@ -82,17 +90,13 @@ class Resize:
         return not (census.state.live_tasks(census.cluster, instance.id) or census.open_attempts[instance.id])
 
     def _hand_over(self, member: Member) -> str | None:
-        """Have an empty machine's logs moved. Return None until that is over; then why some are lost."""
+        """Have an empty machine's logs moved. Return None until that is over; then why any were left."""
         machine, instance = member.machine, member.instance
         assert machine is not None and instance is not None
         if not instance.record.logs:
             return ""
         if machine.emptied_at is None:
             self._changes.note_empty(member)
-        elif machine.log_loss is None:
-            if not machine.emptied_at - HANDOVER_S_MAX < self._now < machine.emptied_at + HANDOVER_S_MAX:
-                return f"no API process moved all of them within {HANDOVER_S_MAX:g} s"
-            self.wake_at = min(self.wake_at, machine.emptied_at + HANDOVER_S_MAX)
         return machine.log_loss
 
     def _request(self, lacking: int) -> None:
@@ -113,7 +117,8 @@ class Resize:
         """Each machine too many has a timer of its own, so a dip in demand costs only what lasted."""
         outlook, pool, changes = self._outlook, self._pool, self._changes
         away = sum(not member.is_connected for member in pool.running)
-        times = self._note_surplus(min(pool.size - away - outlook.desired, len(outlook.removable)))
+        staying = max(outlook.desired, int(len(self._held()) > 0))  # to take their logs
+        times = self._note_surplus(min(pool.size - away - staying, len(outlook.removable)))
         ripe = min(changes.room, sum(since + pool.idle_s <= self._now for since in times))
         self.wake_at = min([self.wake_at, *(since + pool.idle_s for since in times[ripe:])])
         changes.status = replace(changes.status, surplus_times=times[ripe:])

@@ -133,6 +133,8 @@ class Upkeep:
         elif machine.state is MachineState.DRAINING and instance.status is InstanceStatus.ACTIVE:
             changes.move(member, MachineState.JOINED)
             changes.decide(Act.UNDRAIN, [member.name], "an operator made its instance ACTIVE")
+        elif machine.awaits_handover and not machine.is_missing:
+            pass  # its logs are nowhere else
         elif self._is_due(member.lost_at) and not census.keeps(member) and self._is_to_blame(member):
             self._give_up(member, f"its agent was disconnected for {self._pool.record.join_timeout_s:g} s")
 

@@ -158,15 +158,15 @@ def _introspection_address(text: str) -> str:
 @option(
     "--keep-logs-days",
     type=WholeDuration(0, unit="days"),
-    default=30,
-    help="How long to keep awslogs lines whose group has no retention policy; 0: as long as their task.",
+    help="Delete the lines of log groups that have no retention after this long; 0: with their task."
+    " By default they stay.",
 )
 @option(
     "--keep-logs-mib",
     "kept_logs_bytes_max",
     type=InBytes(0),
-    default=1024,
-    help="Disk space for all awslogs lines. When it is full, the largest group loses its oldest.",
+    help="Disk space for all log groups, beyond which the largest loses its oldest lines, even pushed ones."
+    " By default up to half of the disk's spare room.",
 )
 @option(
     "--job-directory-mib",

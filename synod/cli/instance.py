@@ -101,14 +101,15 @@ def activate(target: Target, instances: tuple[str, ...], cluster_name: str) -> N
 @instance.command(epilog=examples("synod instance drain 3f2a --wait && synod instance remove 3f2a"))
 @cluster_options
 @click.argument("instances", nargs=-1, required=True, metavar="INSTANCE…")
-@option("--force", is_flag=True, help="Remove even with tasks or pinned volumes; tasks are stopped.")
+@option("--force", is_flag=True, help="Remove even with tasks, pinned volumes or logs; tasks are stopped.")
 @wait_option
 def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, cluster_name: str) -> None:
     """Remove instances permanently.
 
-    Their agents exit, and cannot restart with the same directories. Exit code 2 if one has tasks or pinned
-    volumes.
+    Their logs are moved to other machines first. Their agents exit, and cannot restart with the same
+    directories. Exit code 2 if one has tasks, pinned volumes, or logs that no other machine can take.
     """
+    from api.commands.deregistration import deregister
     from cluster.status.volume_rows import volume_rows
 
     async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
@@ -128,8 +129,7 @@ def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, 
             if names:
                 warn(f"{held}; tasks that need it will wait")
         for each in ids:
-            params = {"cluster": cluster_name, "containerInstance": each, "force": force}
-            await session.call("ecs", "DeregisterContainerInstance", params)
+            await deregister(session, cluster_name, each, force=force)
         if wait:
             await wait_showing(
                 session,
@@ -137,7 +137,7 @@ def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, 
                 lambda now: _progress(now, cluster_name, ids),
             )
 
-    removed = _change(target, cluster_name, instances, act, forever=wait)
+    removed = _change(target, cluster_name, instances, act, forever=wait or not force)
     if target.folder is not None:
         load_local(target.folder).forget_instances(removed)
 

@@ -207,7 +207,7 @@ def _heading(row: Json) -> str:
 def release(target: AnyTarget, cluster_name: str, name: str, machines: tuple[str, ...], force: bool) -> None:
     """Destroy machines that a pool keeps.
 
-    They are not drained. The pool starts others if it needs them.
+    Their logs are moved first, unless forced, but not their tasks. The pool starts others if it needs them.
     """
     params = {"cluster": cluster_name, "name": name, "machines": list(machines), "force": force}
     result = call(target, "synod", "ReleaseFromPool", params)

@@ -11,6 +11,7 @@ import trio
 from agent.features.logs import Logs
 from agent.logs.lines import Batch, Line, Wanted, page_of
 from agent.logs.parcels import parcel_of
+from agent.options import AgentOptions
 from agent.store.job_logs import Origin
 from cluster import keys
 from cluster.records.tasks import JobTask
@@ -118,7 +119,9 @@ async def test_a_read_that_a_removal_overtakes_gets_the_kept_log(tmp_path, is_fo
     machine = Machine(tmp_path, local, source)
     machine.states["t", "main"] = STOPPED
     agent = Mock(local=machine.tasks, host_of=str, **{"machine.containers": machine.states})
-    context = Mock(agent=agent, **{"folder.path": tmp_path, "options.kept_logs_bytes_max": 1 << 20})
+    context = Mock(
+        agent=agent, options=AgentOptions(endpoints=(), folder=tmp_path), **{"folder.path": tmp_path}
+    )
     async with machine.life() as keeper:
         logs = Logs(context, keeper)
 
@@ -138,7 +141,9 @@ async def test_a_moved_log_goes_with_the_job_of_its_own_cluster(tmp_path):
         return Mock(records=[Mock() if key == keys.job_status("alive", "j") else None for key in wanted])
 
     agent = Mock(cluster="here", **{"presence.has_connected.wait": AsyncMock()})
-    context = Mock(agent=agent, **{"folder.path": tmp_path, "options.kept_logs_bytes_max": 1 << 20})
+    context = Mock(
+        agent=agent, options=AgentOptions(endpoints=(), folder=tmp_path), **{"folder.path": tmp_path}
+    )
     context.journal.get_many = get_many
     logs, sent = Logs(context, Mock()), await packed(b"result")
     logs._of_jobs.put(Origin("t", "main", "j", "", False, 0), sent)

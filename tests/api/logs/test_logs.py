@@ -356,6 +356,9 @@ def test_a_stream_outlives_its_task(served, ecs, logs, tmp_path):
         assert [event["message"] for event in events] == ["it was cold"]
         found = logs.filter_log_events(logGroupName="kept", filterPattern="cold")["events"]
         assert [event["logStreamName"] for event in found] == [name]
+        ecs.deregister_container_instance(containerInstance=task["containerInstanceArn"])
+        agent.wait(20)
+        assert logs.get_log_events(logGroupName="kept", logStreamName=name)["events"] == events
     finally:
         agent.terminate()
         agent.wait(20)

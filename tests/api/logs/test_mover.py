@@ -1,10 +1,11 @@
 """Logs move off pools' machines, with agents' real stores and ports, in one thread."""
 
 import json
+import random
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import msgpack
 import pytest
@@ -13,13 +14,17 @@ from structlog.testing import capture_logs
 
 from agent.client.logs import LogReader, LogsAway, LogsRemoved
 from agent.logs.handover import Handover
+from agent.logs.intake import Intake
 from agent.logs.keeper import LogKeeper
-from agent.logs.lines import Wanted
+from agent.logs.lines import Line, Wanted
+from agent.logs.pushed import Draining, Push
+from agent.logs.room import Allowance
 from agent.logs.rules import read_rules
-from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PUSHED_PATH, STREAMS_PATH, answering
+from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PARTS_PATH, PUSHED_PATH, STREAMS_PATH, answering
 from api.auth.policy.principals import Attached, User, user_key
 from api.logs import mover
 from api.logs.agents import LogAgents
+from api.logs.handover import receivers
 from cluster import keys, offers
 from cluster.kinds import Kind
 from cluster.ops import set_instance_status
@@ -27,6 +32,7 @@ from cluster.records import Alive, Cluster, ContainerInstance, InstanceStatus, Q
 from cluster.records.jobs import Attempt, Job, Step
 from cluster.records.pools import Machine, MachineState, PoolStatus
 from cluster.state import TaskView
+from cluster.storage.log_homes import STILL_MOVING
 from journal.http import Request, listeners, text
 from journal.program.logs import get_logger
 from journal.security.identity import Identity, Role
@@ -37,9 +43,9 @@ from tests.agent.logs.test_log_moved import KEPT, LIMITS, packed
 from tests.agent.logs.test_log_pushed import PART
 from tests.agent.world import CLUSTER, world
 from tests.api.logs.test_filters import counted, put_filter, write
-from tests.api.logs.test_writing import GROUP, NOW, Logs, with_stream
+from tests.api.logs.test_writing import GROUP, NOW, STREAM, Logs, with_stream
 from tests.api.test_job_triggers import job as job_file
-from tests.api.virtual import Failed, api_process
+from tests.api.virtual import Client, Failed, api_process
 from tests.support.agent.stores import job_logs
 from tests.support.api.tenants import shared_cluster
 from tests.support.controllers import run_controllers
@@ -50,10 +56,10 @@ API = Caller(Identity("c", Role.API, "api"), is_tls=True)
 MOVED_TASK = TaskView(cluster=KEPT.cluster, instance="", id=KEPT.task)
 
 
-async def agent(logs, name, cluster="default", *, of_pool=False, days=30):
+async def agent(logs, name, cluster="default", *, of_pool=False, days=None):
     await logs.here.journal.put(keys.cluster(cluster), Cluster(cluster_name=cluster).pack())
     machine = await logs.machine(name, of_pool=of_pool, cluster=cluster)
-    limits = replace(LIMITS, days=days)
+    limits = replace(LIMITS, days=days, bytes_max=None)
     keeper = LogKeeper(
         logs.here.path / name, None, dict, {}, limits, AsyncMock(), wall=lambda: NOW / 1000, log=get_logger()
     )
@@ -82,6 +88,7 @@ async def agent(logs, name, cluster="default", *, of_pool=False, days=30):
 
 async def set_status(logs, machine, status):
     await set_instance_status(logs.here.journal, machine.host.cluster, machine.host.name, status)
+    machine.status = status
 
 
 def intercept(machine, before):
@@ -103,11 +110,12 @@ async def empty(logs, machine):
 
 
 async def move(logs, machine):
-    """Have an API process try once, and return its report."""
+    """Have an API process try once, and return its report. Why the machine must stay begins with "held"."""
     host, api = machine.host, logs.call.app.api
     await empty(logs, machine)
     await mover.Mover(api).move(host)
-    return host.record(await api.live.latest()).record.log_loss
+    record = host.record(await api.live.latest()).record
+    return f"held: {record.log_hold}" if record.awaits_handover and record.log_hold else record.log_loss
 
 
 async def test_readers_and_metrics_see_no_change_however_often_a_log_moves(tmp_path):
@@ -175,22 +183,126 @@ async def test_a_jobs_log_keeps_its_team_and_lasts_as_long_as_the_job(tmp_path):
         assert [line.data for line in page.lines] == [b"result"]
 
 
-async def test_what_cannot_be_moved_is_reported_or_tried_again(tmp_path, monkeypatch):
+async def test_what_cannot_be_moved_keeps_its_machine(tmp_path):
     async with with_stream(tmp_path) as logs:
         leaving = await agent(logs, "a", "own", of_pool=True)
         write(leaving, "old")
         write(leaving, "new", task="u", at_ms=NOW + 1)
         await agent(logs, "stranger", "web")
-        assert await move(logs, leaving) == "no machine stays that may keep them"
+        assert await move(logs, leaving) == "held: no machine stays that may keep them"
         (await agent(logs, "older", "own")).is_upgraded = False
         with pytest.raises(LogsAway, match="older is of an earlier release"):
             await move(logs, leaving)
         fixed = await agent(logs, "c")
-        monkeypatch.setattr(mover, "LOGS_MAX", 1)
-        assert await move(logs, leaving) == "only the newest 1 of 2 were moved"
-        assert [kept.task for kept in fixed.keeper.everything()] == ["u"]
+        assert await move(logs, leaving) == ""
+        assert {kept.task for kept in fixed.keeper.everything()} == {"t", "u"}
         leaving.is_upgraded = False
-        assert "a is of an earlier release" in await move(logs, leaving)
+        assert await move(logs, leaving) == "held: the agent of container instance a is of an earlier release"
+
+
+async def test_a_long_log_moves_whole_and_an_interrupted_move_goes_on(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        first, second = await agent(logs, "a", of_pool=True), await agent(logs, "b")
+        texts, puts = [random.Random(number).randbytes(100_000).hex() for number in range(16)], []
+        write(first, *texts)
+
+        async def fail_second_page(request):
+            puts.extend([len(request.body)] * (request.method == "PUT"))
+            is_due = request.method == "PUT" and len(puts) == 2
+            return text("busy", HTTPStatus.SERVICE_UNAVAILABLE) if is_due else None
+
+        intercept(second, fail_second_page)
+        with pytest.raises(LogsAway, match="busy"):
+            await move(logs, first)
+        await second.keeper.expire(partial(read_rules, logs.here.journal))
+        assert not second.keeper.everything() and second.keeper.moved.groups()
+        assert await move(logs, first) == ""
+        await set_status(logs, first, InstanceStatus.INACTIVE)
+        read, token = [], {}
+        get = partial(logs.call, "GetLogEvents", **GROUP, logStreamName="t", startFromHead=True)
+        while (page := await get(**token))["events"]:
+            read += [event["message"] for event in page["events"]]
+            token = {"nextToken": page["nextForwardToken"]}
+        assert read == texts
+
+
+async def test_pushed_events_keep_their_tokens_and_count_once_however_often_they_move(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        first = await agent(logs, "a", of_pool=True)
+        await put_filter(logs)
+        await logs.call("PutLogEvents", **STREAM, logEvents=[{"timestamp": NOW + 3, "message": "ERROR"}])
+        await logs.put(1, 2)
+        token = (await logs.call("GetLogEvents", **STREAM, startFromHead=True, limit=1))["nextForwardToken"]
+        assert await move(logs, first) == "held: no machine stays that may keep them"
+        with pytest.raises(Draining):
+            first.keeper.parts.append(PART, Push("g", "s", NOW, [(NOW, b"late")]), lambda: False)
+        for name, at in (("b", 4), ("c", 5)):
+            second = await agent(logs, name, of_pool=True)
+            assert await move(logs, first) == ""
+            await set_status(logs, first, InstanceStatus.INACTIVE)
+            first.is_upgraded, first = False, second
+            await logs.put(at)
+        assert await logs.get() == await logs.filter() == "1 2 ERROR 4 5" and await counted(logs) == 1
+        page = await logs.call("GetLogEvents", **STREAM, nextToken=token, limit=1)
+        assert [event["message"] for event in page["events"]] == ["2"]
+
+
+async def test_events_that_arrive_while_a_drain_is_undone_are_not_left_behind(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        first = await agent(logs, "a")
+        await logs.put(1)
+        second, respond = await agent(logs, "b", of_pool=True), Intake.respond
+
+        async def undo_drain(intake, request):
+            reply = await respond(intake, request)
+            if (request.method, request.path) == ("PUT", PARTS_PATH):
+                await set_status(logs, first, InstanceStatus.ACTIVE)
+                await logs.put(2)
+                await set_status(logs, first, InstanceStatus.DRAINING)
+            return reply
+
+        with patch.object(Intake, "respond", undo_drain), pytest.raises(LogsAway, match="has changed"):
+            await move(logs, first)
+        assert await move(logs, first) == "" and second.keeper.parts.streams()
+        await set_status(logs, first, InstanceStatus.INACTIVE)
+        assert await logs.get() == "1 2"
+
+
+async def test_a_receiver_without_room_refuses_and_drops_nothing(tmp_path, monkeypatch):
+    async with with_stream(tmp_path) as logs:
+        first, full = await agent(logs, "a", of_pool=True), await agent(logs, "b")
+        full.keeper.moved.put(KEPT, await packed(b"earlier"))
+        write(first, "line")
+        monkeypatch.setattr(Allowance, "bytes_max", lambda *_: 1)
+        assert "held: the agent of container instance b: its disk has no room" in await move(logs, first)
+        assert full.keeper.moved.read("c", "t", "main", Wanted(), 5).lines == (Line(0, 1, 5, b"earlier"),)
+
+
+async def test_an_instance_is_deregistered_only_once_its_logs_are_elsewhere(tmp_path, monkeypatch):
+    async with with_stream(tmp_path) as logs:
+        first, api = await agent(logs, "a"), logs.call.app.api
+        first.intake = replace(first.intake, status=lambda: api.live.state.instance("default", "a").status)
+        deregister = partial(
+            Client(logs.call.app, "ecs"), "DeregisterContainerInstance", containerInstance="a"
+        )
+        await logs.put(1)
+        write(first, "line")
+        with pytest.raises(Failed, match=r"InvalidParameter.*no machine stays.*with force"):
+            await deregister()
+        await logs.put(2)
+        await agent(logs, "b")
+        alive = await api.journal.get(keys.alive("default", "a"))
+        await api.journal.delete(keys.alive("default", "a"))
+        with pytest.raises(Failed, match="is disconnected, and has events of log group g"):
+            await deregister()
+        await api.journal.put(keys.alive("default", "a"), alive.value)
+        with monkeypatch.context() as patched, pytest.raises(Failed, match=STILL_MOVING):
+            patched.setattr("api.logs.leaving.TIMEOUT_PART", 0)
+            await deregister()
+        monkeypatch.setattr("api.ecs.instances._disconnect", AsyncMock())
+        assert (await deregister())["containerInstance"]["status"] == "INACTIVE"
+        first.is_upgraded = False
+        assert sorted((await logs.filter()).split()) == ["1", "2", "line"]
 
 
 async def test_a_receiver_that_is_drained_meanwhile_does_not_count(tmp_path):
@@ -218,9 +330,7 @@ async def test_a_team_neither_gets_nor_plants_the_logs_of_another(tmp_path):
         assert await move(logs, leaving) == "some belong to another team or cluster"
         assert [kept.group for kept in fixed.keeper.everything()] == ["web"]
         teams.set_user("eve", ["def*"])
-        assert await move(logs, leaving) == (
-            "no machine stays that may keep them; some belong to another team or cluster"
-        )
+        assert await move(logs, leaving) == "held: no machine stays that may keep them"
 
 
 async def test_an_agent_refuses_what_it_must_not_store(tmp_path):
@@ -337,7 +447,9 @@ async def test_a_receiver_refuses_what_it_would_delete_at_once(tmp_path):
         write(leaving, "has a retention")
         write(leaving, "has none", group="h", task="u")
         leaving.keeper.moved.put(replace(KEPT, cluster="own", group="", task="v"), await packed(b"no group"))
-        assert "instance b: it runs with --keep-logs-days 0" in await move(logs, leaving)
+        assert "held: the agent of container instance b: it runs with --keep-logs-days 0" in await move(
+            logs, leaving
+        )
         assert [kept.task for kept in brief.keeper.everything()] == ["t"]
         await agent(logs, "away")
         await logs.here.journal.delete(keys.alive("default", "away"))
@@ -372,7 +484,7 @@ async def test_when_the_source_fails_the_next_attempt_moves_the_rest(tmp_path):
 
         intercept(leaving, fail_once)
         for _ in range(2):
-            with pytest.raises(LogsAway, match="instance a: its log store failed"):
+            with pytest.raises(LogsAway, match=r"instance a.*: its log store failed"):
                 await move(logs, leaving)
             assert list(mover.waiting(await logs.call.app.api.live.latest())) == [leaving.host]
         assert await move(logs, leaving) == ""
@@ -427,7 +539,7 @@ async def test_a_machine_is_listed_as_failing_while_its_logs_cannot_be_moved(tmp
 @pytest.mark.parametrize("has_receiver", [False, True])
 async def test_logs_that_cannot_be_sent_do_not_block_the_api(tmp_path, monkeypatch, has_receiver):
     async with with_stream(tmp_path) as logs:
-        leaving, searches, receivers = await agent(logs, "a", of_pool=True), [], mover.receivers
+        leaving, searches = await agent(logs, "a", of_pool=True), []
         if has_receiver:
             await agent(logs, "b")
             await logs.here.journal.delete(keys.alive("default", "b"))
@@ -440,7 +552,7 @@ async def test_logs_that_cannot_be_sent_do_not_block_the_api(tmp_path, monkeypat
                 scope.cancel()
             return receivers(*args)
 
-        monkeypatch.setattr(mover, "receivers", counting)
+        monkeypatch.setattr("api.logs.handover.receivers", counting)
         with trio.CancelScope() as scope:
             await move(logs, leaving)
         assert len(searches) == 1
@@ -457,7 +569,7 @@ async def test_a_process_that_is_stuck_with_the_lock_loses_no_logs(tmp_path, mon
                 is_stuck.set()
                 await trio.sleep_forever()
 
-        monkeypatch.setattr(mover, "TIMEOUT_S", mover.HANDOVER_S_MAX)  # as a timeout for each of many logs
+        monkeypatch.setattr("api.logs.handover.TIMEOUT_S", 120)  # as a timeout for each of many logs
         intercept(await agent(logs, "b"), hang_once)
         await empty(logs, leaving)
         await api.live.latest()

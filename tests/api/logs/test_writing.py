@@ -24,7 +24,7 @@ from api.services import BUILTIN
 from cluster import keys, offers
 from cluster.iam.containment import excess
 from cluster.iam.documents import Statement
-from cluster.records import Alive, Cluster, ContainerInstance, attributes, resources
+from cluster.records import Alive, Cluster, ContainerInstance, InstanceStatus, attributes, resources
 from cluster.records.logs import DAY_MS
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from journal.http import HttpServer, Request, listeners
@@ -45,8 +45,14 @@ ARN = "arn:aws:logs:us-east-1:000000000000:log-group:g"
 class Machine:
     def __init__(self, folder, name):
         self.earlier = answering(AsyncMock(return_value=None), lambda *_: [])
+        self.status = InstanceStatus.ACTIVE
         self.intake = Intake(
-            parts=opened(folder / name), others=self.earlier, instance=name, is_secure=False, keeps_logs=True
+            parts=opened(folder / name),
+            others=self.earlier,
+            instance=name,
+            is_secure=False,
+            keeps_logs=True,
+            status=lambda: self.status,
         )
         self.is_upgraded = True
 
