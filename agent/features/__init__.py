@@ -57,8 +57,8 @@ class Context:
     hooks: list[TaskHooks]
     """Those that the agent calls. Each feature joins them when it is open."""
 
-    def feature[F: Feature](self, kind: type[F]) -> F:
-        """Return a feature that is open already."""
+    def feature[F: TaskHooks](self, kind: type[F]) -> F:
+        """Return a feature, or other hooks, that are open already."""
         for hook in self.hooks:
             if isinstance(hook, kind):
                 return hook

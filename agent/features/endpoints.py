@@ -8,6 +8,7 @@ from functools import partial
 from agent.features import Feature
 from agent.features.usage import Usage
 from agent.host.attributes import ZONE
+from agent.host.confine import Tenants
 from agent.logs.copies import Copies
 from agent.mesos import sandbox
 from agent.serve.files import PATHS, Files
@@ -51,6 +52,7 @@ class Monitoring(Feature):
         options, agent, watched = self.context.options, self.context.agent, self.context.watched
         watched.replica = lambda: agent.revision
         watched.health = agent.presence.health
+        watched.unsafe += self.context.feature(Tenants).unsafe
         if options.http_listen:
             from agent.serve.metrics import metrics_of, usage_of
 

@@ -24,6 +24,7 @@ from structlog.typing import FilteringBoundLogger
 from journal.client.reachability import ReachabilityMonitor
 from journal.errors import JournalError
 from journal.http import Door, HttpServer, Reply, Request, by_path, listeners, text
+from journal.http.readers import for_readers
 from journal.model.heartbeats import LATEST_LEVEL, Heartbeat, abridged
 from journal.program.clock import Clock
 from journal.program.process import free_cycles
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from journal.client import Journal
-    from journal.security.credentials import Credentials
+    from journal.security.credentials import Credentials, Tls
     from journal.security.policy import Caller
 
 LISTEN_AGAIN_S = 5.0
@@ -100,10 +101,10 @@ class Monitoring:
                 renewer = CertificateRenewer(own, lambda: journal.endpoints, self._log, fleet=journal.fleet)
                 nursery.start_soon(renewer.run)
 
-    async def serve(self, listen: str, door: Door | None = None) -> None:
+    async def serve(self, listen: str, door: Door, tls: Tls) -> None:
         """Serve metrics and probes at ``host:port`` until cancelled. Retry if the port cannot be bound.
 
-        ``door`` holds the listener's TLS settings. Clients need no certificate.
+        ``door`` holds the listener's TLS settings. ``tls``, the process's mode, decides who gets the metrics.
         """
         from journal.program.metric_families import page  # slow to import; needed only with an HTTP port
 
@@ -119,7 +120,9 @@ class Monitoring:
                 is_logged = True
                 await trio.sleep(LISTEN_AGAIN_S)
         self._log.info("http.listening", listen=listen)
-        await HttpServer(by_path(pages), self._log, door=door).serve(sockets)
+        await HttpServer(for_readers(by_path(pages), tls, self.is_revoked), self._log, door=door).serve(
+            sockets
+        )
 
     async def is_revoked(self, caller: Caller) -> bool:
         """Return whether a caller's certificate is revoked; while the journal is away, as last read."""

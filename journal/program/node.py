@@ -41,7 +41,7 @@ from journal.errors import (
     StorageError,
     StorageFailed,
 )
-from journal.http import Door, HttpServer, by_path, listeners
+from journal.http import Door, HttpServer, listeners
 from journal.limits import Limits
 from journal.node import Node
 from journal.node.disk.reclaim import make_room_to_install
@@ -149,6 +149,7 @@ async def run_node(options: NodeOptions) -> int:
         check_compiled()
         options.config()
         options.exposure().check()
+        options.exposure().keep_shared()
         await _run_and_wait_for_space(options, log)
     except (ValueError, DataFolderError, ListenFailed, Disowned, CredentialsUnusable) as error:
         log.error("node.refused", reason=str(error))
@@ -339,6 +340,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         )
         transport.identify(node)
         origin = read_origin(options.dir)
+        is_shared = options.exposure().stays_shared()
         server = Server(
             node,
             transport,
@@ -350,13 +352,14 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             vault=find_identity(options.identity, options.dir),
             certificate_life=options.certificate_life,
             restored_from=origin.cluster if origin else "",
+            serves_all_users=is_shared,
         )
         server.unsafe += unsafe
         audit = Audit(options.audit_log or options.dir / AUDIT_LOG_PATH)
         Guard(server.edge, options.policy, audit, is_strict=options.roles == "enforce")
         tasks = [server.add_dialect(Etcd(server.edge))]
         if options.http_listen:
-            tasks.append(await _open_monitoring(node, options.http_listen, access, log))
+            tasks.append(await _open_monitoring(node, options.http_listen, access, log, is_shared=is_shared))
         others = OtherNodes(list(options.contacts().values()), config.cluster, access)
         if options.rejoin == VOTER and identity.to_vote:
             tasks.append(partial(request_promotion, node, others, log))
@@ -466,18 +469,19 @@ def _known(first: Membership | None, options: NodeOptions) -> Membership:
 
 
 async def _open_monitoring(
-    node: Node, listen: str, access: Access | None, log: FilteringBoundLogger
+    node: Node, listen: str, access: Access | None, log: FilteringBoundLogger, *, is_shared: bool
 ) -> Callable[[], Awaitable[None]]:
     """Open the HTTP monitoring listener; return the task that serves it. Raises ``ListenFailed``."""
     # Imported here so that a node without an HTTP port starts faster.
-    from journal.program.node_metrics import pages
+    from journal.program.node_metrics import handler_of
 
     try:
         sockets = await listeners(listen)
     except (ValueError, OSError) as error:
         raise ListenFailed(f"cannot listen on {listen} for HTTP: {error}") from None
     log.info("http.listening", listen=listen)
-    return partial(HttpServer(by_path(pages(node)), log, door=Door(access)).serve, sockets)
+    door = Door(access, serves_strangers=is_shared)
+    return partial(HttpServer(handler_of(node, access), log, door=door).serve, sockets)
 
 
 async def run_served(

@@ -26,6 +26,7 @@ from journal.program.logs import configure, get_logger
 from journal.program.monitoring import Monitoring
 from journal.program.process import leaves, on_signal
 from journal.security.access import Access, find_access, terms
+from journal.security.credentials import Tls
 from journal.util.lazy import dataclass
 from journal.util.open_files import raise_limit
 
@@ -161,6 +162,7 @@ async def open_program(name: str, options: ProgramOptions, *, instance: str = ""
         program.watched.unsafe += options.exposure().record()
         await nursery.start(on_signal, f"{name}.stopping", program.stop, log)
         if options.http_listen:
-            nursery.start_soon(program.watched.serve, options.http_listen, Door(options.probe_access()))
+            door, tls = Door(options.probe_access()), access.tls if access else Tls.OFF
+            nursery.start_soon(program.watched.serve, options.http_listen, door, tls)
         yield program
         nursery.cancel_scope.cancel()

@@ -61,7 +61,7 @@ def is_confined(access: Access | None) -> bool:
 def journal_alarms(views: Sequence[NodeView], target: Callable[[], Target]) -> list[str]:
     """Return the alarms about unconfined agents beside nodes and about backups, or why they are unknown.
 
-    Nodes without TLS have no keys. With ``--tls local`` they trust everybody on their machine by design.
+    Nodes without TLS have no keys. With ``--tls local`` tasks run as their owner by design.
     """
     said = [view.said for view in views if view.said]
     has_keys = any(status.tls in ("require", "allow") for status in said)

@@ -23,6 +23,7 @@ from balancer.haproxy import Haproxy
 from balancer.slots import SLOTS_MIN
 from cluster.records.balancing import DELAY_ATTRIBUTE
 from cluster.records.tasks import MACHINE_SHUT_DOWN
+from journal.security.owner_ports import mark
 from synod.chaos.control import steady
 from synod.chaos.traffic import Load, Route, web_command
 from synod.local.api import health, trusted_by
@@ -293,6 +294,17 @@ def test_probes_are_served_by_https_and_by_plain_http(world):
     endpoint, trusted = world.cluster.programs()["balancer-1"], trusted_by(world.cluster)
     assert trusted is not None
     until(lambda: health(endpoint, WITHIN_S, trusted) == health(endpoint, WITHIN_S, None) == "ok")
+    assert page(world, "/metrics") == 403
+
+
+def test_no_route_leads_to_a_port_that_trusts_its_owner(world):
+    server = world.server("owner's")
+    group = world.group(server)
+    _, port = world.listener(forward(group))
+    until(lambda: ask(port) == "owner's")
+    with mark(server.target["Port"]):
+        until(lambda: "is Synod's own port" in str(troubles(world)) and ask(port) == 503)
+    until(lambda: ask(port) == "owner's")
 
 
 def test_haproxy_does_not_load_the_systems_authorities(world):
@@ -303,7 +315,7 @@ def test_haproxy_does_not_load_the_systems_authorities(world):
 
 def reloads(world):
     return next(
-        line for line in page(world, "/metrics").splitlines() if line.startswith("synod_balancer_reloads")
+        line for line in world.metrics("balancer-1").splitlines() if line.startswith("synod_balancer_reloads")
     )
 
 

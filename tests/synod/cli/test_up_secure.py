@@ -23,6 +23,7 @@ from journal.rpc.methods import OPEN
 from journal.rpc.pb.vault_pb2 import OpenRequest
 from journal.security.access import find_access
 from journal.security.credentials import Credentials
+from journal.security.identity import identity
 from journal.security.keyring import Keyring
 from journal.security.records import pack_revoked, revoked_key
 from journal.security.vault import Vault
@@ -30,6 +31,7 @@ from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import health
 from synod.local.aws import client
+from synod.local.identities import provide
 from synod.local.state import free_ports
 from tests.harness.sets import in_ci
 from tests.journal.security.load import Load
@@ -120,18 +122,31 @@ def test_a_task_gets_its_secret_and_no_process_is_refused_anything(
     assert "hunter2" not in text
 
 
-def test_no_port_serves_plain_and_metrics_tell_of_certificates(synod: Synod, secure: LocalCluster) -> None:
+def scrape(secure: LocalCluster, endpoint: str, certificate: Path | None) -> str:
+    context = ssl.create_default_context(cafile=secure.trusted)
+    if certificate is not None:
+        context.load_cert_chain(certificate / "identity.pem")
+    with closing(HTTPSConnection(endpoint, context=context, timeout=30)) as connection:
+        connection.request("GET", "/metrics")
+        return connection.getresponse().read().decode()
+
+
+def test_no_port_serves_plain_and_metrics_are_for_readers(synod: Synod, secure: LocalCluster) -> None:
     for endpoint in (secure.endpoint(1), secure.direct_endpoint(1)):
         assert "call it with an identity" in synod("get", "a", "--endpoints", endpoint).err
-    trust = ssl.create_default_context(cafile=secure.trusted)
+    reader, revoked = secure.identity("prometheus"), secure.identity("gone")
+    for folder in reader, revoked:
+        provide(folder, identity(secure.cluster_id, "reader", folder.name))
     served = (secure.plans()[0].http, *secure.programs().values())
     until(lambda: all(health(endpoint, 30, secure.trusted) == "ok" for endpoint in served))
     for endpoint in served:
         assert "HTTPS only" in health(endpoint, 30)
-        asked = HTTPSConnection(endpoint, context=trust, timeout=30)
-        asked.request("GET", "/metrics")
-        assert b"\nsynod_identity_left_seconds" in asked.getresponse().read()
-        asked.close()
+        assert "needs a reader's" in scrape(secure, endpoint, None)
+        assert "needs a reader's" in scrape(secure, endpoint, secure.identity("agent-1"))
+        assert "\nsynod_identity_left_seconds" in scrape(secure, endpoint, reader)
+    assert synod("revoke", "reader/gone", "--unlisted").code == 0
+    for endpoint in served:
+        assert "was revoked" in scrape(secure, endpoint, revoked)
     status = synod("status", "--timeout", "30")
     assert "TLS: require; the nodes' certificates are valid until" in status.err
     assert f"https://{secure.api_endpoint}" in status.out
