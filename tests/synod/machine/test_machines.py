@@ -28,6 +28,7 @@ from tests.support.small_disk import small_disk
 from tests.support.waiting import until
 from tests.synod.machine.forked import forked
 from tests.synod.machine.namespaces import PYTHON, Host, Switch
+from tests.synod.machine.strangers import open_files, open_ports
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]  # it also builds and installs Synod
 
@@ -242,6 +243,17 @@ def a_service_outlives_the_first_machine_and_others_still_join(site: Site) -> No
         assert (host.data / "endpoints").read_text() == "SYNOD_ENDPOINTS=10.0.0.2:7401,10.0.0.3:7401\n"
 
 
+def every_port_and_file_is_closed_to_strangers(site: Site) -> None:
+    for host in site.m2, site.m3:  # without systemd, and with it
+        of_tasks = host.run("grep -aohP 'SYNOD_PORT_80=\\K\\d+' /proc/[0-9]*/environ").out.split()
+        faults = open_ports(host, site.m4, exposed={8080, *map(int, of_tasks)})
+        faults += open_files(host, DATA, DISK, "/run/synod*")
+        public = {
+            f"{DATA}/{name}" for name in ("machine.json", "endpoints")
+        }  # its programs' users read these
+        assert {*faults} <= public, "\n".join(faults)
+
+
 def an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
     before, agent = tasks(site.m2), (site.m4.data / "run/agent.process").read_text()
     unit = "synod-balancer.service"  # as an earlier version wrote it
@@ -359,6 +371,7 @@ def test_a_cluster_of_machines_from_its_installer_to_its_last_server(site: Site)
     a_laptop_needs_only_what_joining_prints(site)
     a_token_admits_no_more_than_it_says(site)
     a_service_outlives_the_first_machine_and_others_still_join(site)
+    every_port_and_file_is_closed_to_strangers(site)
     an_upgrade_restarts_the_programs_and_no_task(site)
     backup = backups_are_taken_and_watched(site)
     all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site, backup)
