@@ -69,6 +69,7 @@ from cluster.containers.confinement import CONFINES
 from cluster.containers.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
 from cluster.fit.demands import (
     BORROWED_VOLUMES,
+    COMPOSE_OPTIONS,
     FILE_SYSTEM,
     HOOKS,
     JOB_DIRECTORIES,
@@ -77,7 +78,7 @@ from cluster.fit.demands import (
     RELAYS,
     SHARED_DIRECTORIES,
 )
-from cluster.keys import uuid_of
+from cluster.keys import ec2_id_of
 from cluster.network.aliases import FOR_CONTAINERS
 from cluster.records import ContainerInstance, VersionInfo, attributes, resources
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode
@@ -221,7 +222,7 @@ class _Builder:
         registration = replace(
             registration_of(self.options, size, known),
             logs=logs,
-            ec2_instance_id=f"i-{uuid_of(self.folder.identity.instance).replace('-', '')[:17]}",
+            ec2_instance_id=ec2_id_of(self.folder.identity.instance),
             address=address,
             task_subnet=network.subnet if network is not None else "",
         ).with_host_attributes()
@@ -317,6 +318,7 @@ def registration_of(
         PROBES.attribute: "",
         OPTIONS.attribute: "",
         HOOKS.attribute: "",
+        COMPOSE_OPTIONS.attribute: "",
         BORROWED_VOLUMES.attribute: "",
         RELAYS: "",
         DNS_ATTRIBUTE: dns.value,

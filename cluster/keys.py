@@ -368,6 +368,11 @@ def uuid_of(text: str) -> str:
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:32]}"
 
 
+def ec2_id_of(instance: str) -> str:
+    """Return the ``ec2InstanceId`` that an instance's agent registers."""
+    return f"i-{uuid_of(instance).replace('-', '')[:17]}"
+
+
 @lru_cache(maxsize=REMEMBERED_MAX)
 def task_definition(name: str) -> bytes:
     """Return the key of ``family:revision``."""

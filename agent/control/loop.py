@@ -389,6 +389,7 @@ class Agent:
             is_engine_away=self.presence.is_engine_away,
             is_unwritable=self._is_unwritable,
             drained=self._container_hooks.drained,
+            post_start=self._container_hooks.post_start,
             idle=self._container_hooks.idle,
             refused={**self._waits, **self.machine.refused},
             gone=frozenset(self._records.gone),

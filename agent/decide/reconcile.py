@@ -27,7 +27,8 @@ The rules, in the order in which they are applied:
 12. A status that cannot be decoded is replaced while something of its task runs. Otherwise the task is left
     as it is: nobody knows whether its claim was released, and that must not happen twice.
 13. A task that its service has replaced gets SIGTERM after that service's starts (``agent.decide.bursts``).
-14. A running container with a drain step gets SIGTERM when that is over; its stopTimeout counts from then.
+14. A running container gets SIGTERM when its drain step and ``pre_stop`` are over; its stopTimeout counts
+    from then. It is starting until its ``post_start`` has succeeded (``agent.decide.post_start``).
 15. A task that had not ended by itself when its machine went down is written down as lost. In a shutdown that
     comes first; then the stop is reported, and the task drains (``agent.decide.machine_end``).
 16. A task that is evicted for its disk space is killed at once, even if it drains or is stopping already.
@@ -44,6 +45,7 @@ from collections.abc import Mapping, Set
 from dataclasses import field, replace
 from typing import get_args
 
+from agent.decide import post_start
 from agent.decide.actions import (
     Action,
     Confirm,
@@ -71,8 +73,8 @@ from agent.decide.view import View
 from cluster import offers
 from cluster.containers.confinement import Confinement, hazards_of
 from cluster.containers.runtimes import needs_container, runtime_for
+from cluster.containers.stop_hooks import stop_hooks_s
 from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskStatus
-from cluster.records.container_hooks import DRAIN_LABEL
 from cluster.records.disk import EVICTED, is_eviction
 from cluster.records.pins import with_replaced_volumes
 from cluster.secrets.references import needs
@@ -107,6 +109,8 @@ class _Here:
     before: At[TaskStatus] | None
     end: End | None
     is_gone: bool
+    unfinished: Mapping[str, post_start.Progress]
+    """The containers whose ``post_start`` has not succeeded."""
 
     @property
     def was_stopped(self) -> bool:
@@ -197,6 +201,8 @@ def _to_stop(desired: At[Task], wall: float) -> At[Task]:
 
 def _here(view: View, local: LocalTask) -> _Here:
     states = states_of(local, view.containers)
+    if unfinished := post_start.unfinished(local, states, view.post_start):
+        states = post_start.with_post_start(states, unfinished)
     desired = view.desired.get(local.id) if view.desired is not None else None
     return _Here(
         local=local,
@@ -205,6 +211,7 @@ def _here(view: View, local: LocalTask) -> _Here:
         before=view.reported.get(local.id),
         end=essential_end(local.containers, states),
         is_gone=desired is None and local.id in view.gone,
+        unfinished=unfinished,
     )
 
 
@@ -388,7 +395,7 @@ def _awaits_journal(view: View, here: _Here) -> bool:
 def _was_looked_at(view: View, here: _Here) -> bool:
     if here.local.executor:  # its ledger may say STARTING for as long as the executor runs
         return not any((here.local.id, name) in view.unseen for name in here.states)
-    return not any(state.phase is Phase.STARTING for state in here.states.values())
+    return not any(state.phase is Phase.STARTING for state in states_of(here.local, view.containers).values())
 
 
 def _forget(view: View, plan: _Plan, task_id: str, desired: At[Task], stopped: At[TaskStatus]) -> None:
@@ -449,10 +456,14 @@ def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str
 
     ``waits_for`` gets what others wait for, where that may take long.
     """
+    if failure := post_start.failure_of(here.unfinished):
+        return failure
     starts: list[Start] = []
     containers = here.local.containers
     for container in containers:
         state = here.states[container.name]
+        if container.name in here.unfinished and state.phase is Phase.STARTING and state.started_at:
+            waits_for[container.name] = post_start.WAITS
         if restarts(container, state):
             starts.append(Start(here.local, container.name, state.attempt + 1))
         elif state.phase is Phase.CREATED:
@@ -506,9 +517,9 @@ def _stop(view: View, plan: _Plan, here: _Here) -> None:
             plan.actions.append(Kill(here.local.id, container.name))
             continue
         if sent is None:
-            is_running = here.states[container.name].phase is Phase.RUNNING
             where = (here.local.id, container.name)
-            must_drain = DRAIN_LABEL in container.docker_labels and where not in view.drained
+            is_running = view.containers[where].phase is Phase.RUNNING
+            must_drain = stop_hooks_s(container) > 0 and where not in view.drained
             if where in view.unseen and (must_drain or view.boots.is_past(here.local)):
                 continue
             if must_drain and is_running and view.now < view.kill_at:

@@ -9,6 +9,7 @@ from agent.decide.admission import Room
 from agent.decide.inspections import Inspections
 from agent.decide.machine_end import Boots
 from agent.decide.model import ContainerState, Given, LocalTask, Signalled
+from agent.decide.post_start import Progress
 from cluster.containers.confinement import Confinement
 from cluster.records import Task, TaskDefinition, TaskStatus
 from cluster.state import At
@@ -43,7 +44,8 @@ class View:
     is_engine_away: bool = False
     is_unwritable: bool = False
     drained: Set[tuple[str, str]] = frozenset()
-    """Containers whose drain step is over."""
+    """Containers whose drain step and ``pre_stop`` commands are over."""
+    post_start: Mapping[tuple[str, str], Progress] = field(default_factory=dict)
     idle: Mapping[tuple[str, str], bool] = field(default_factory=dict)
     """What containers' idle probes have decided."""
     refused: Mapping[str, str] = field(default_factory=dict)

@@ -29,6 +29,7 @@ from agent.docker.options import with_options
 from agent.docker.ports import pick_bindings, pick_ports, pick_ranges, ports_note
 from agent.docker.resolver import with_resolver
 from agent.docker.sandbox import Sandboxes
+from agent.docker.secret_mounts import with_secret_mounts
 from agent.host.cgroups import Cgroups
 from agent.host.folder import container_folder
 from agent.mesos import fetching
@@ -131,6 +132,8 @@ class Creator:
         if guard is not None:
             await _close_dynamic_ports(config, local.id, as_defined, guard)
         config = with_options(config, local, container)
+        own_folder = container_folder(self.folder, local.id, container.name)
+        config = with_secret_mounts(config, container, local.given.texts, own_folder)
         is_confined = self.is_confined or local.task.confined
         config = bounded(config, local, container, self.bounds, self.in_slice, is_confined=is_confined)
         config = with_directories(config, local, self._task_folder(local.id))
@@ -145,7 +148,7 @@ class Creator:
             config = await self.sandboxes.configured(config, local)
         config = await self.bridges.configured(config, tenant_of(local))
         if self.bridges.reach == ROUTED and names_in(config["Labels"]):
-            return with_resolver(config, container_folder(self.folder, local.id, container.name))
+            return with_resolver(config, own_folder)
         return config
 
     async def _held_gpus(self) -> set[str]:

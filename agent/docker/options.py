@@ -36,6 +36,8 @@ def with_options(config: dict[str, Any], local: LocalTask, container: ContainerD
         **{_MODES[name]: "host" for name in options.host_namespaces},
     }
     host = {**config["HostConfig"], **_given(of_host)}
+    if options.existing_mounts:
+        host = _without_creating(host, options.existing_mounts)
     if options.log_driver:
         host["LogConfig"] = {"Type": options.log_driver}
         if options.log_driver != "none" and container.log_configuration is not None:
@@ -61,8 +63,30 @@ async def complete(
         test = (found["Config"].get("Healthcheck") or {}).get("Test") or ["NONE"]
         if test[0] == "NONE":
             raise Unfit(f"its health is to be checked, but image {container.image} has no HEALTHCHECK")
-    if files := (*options.files, *(replace(it, content=secrets[it.content]) for it in options.secret_files)):
+    copied = (file for file in options.secret_files if not file.is_mounted)
+    if files := (*options.files, *(replace(file, content=secrets[file.content]) for file in copied)):
         await api.write_archive(found["Id"], "/", _archive(files))
+
+
+def _without_creating(host: dict[str, Any], targets: Sequence[str]) -> dict[str, Any]:
+    """Return a ``HostConfig`` with these ``Binds`` as ``Mounts``, whose source the engine never creates."""
+    binds, mounts = [], [*host.get("Mounts", ())]
+    for bind in host["Binds"]:
+        source, target, *rest = bind.split(":")
+        if target not in targets or not source.startswith("/"):
+            binds.append(bind)
+            continue
+        flags = rest[0].split(",") if rest else []
+        mount: dict[str, Any] = {
+            "Type": "bind",
+            "Source": source,
+            "Target": target,
+            "ReadOnly": "ro" in flags,
+        }
+        if propagation := next((flag for flag in flags if flag not in ("ro", "z", "Z")), ""):
+            mount["BindOptions"] = {"Propagation": propagation}
+        mounts.append(mount)
+    return {**host, "Binds": binds, "Mounts": mounts}
 
 
 async def _archive(files: Sequence[File]) -> AsyncIterator[bytes]:

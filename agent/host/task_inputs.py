@@ -28,10 +28,10 @@ from cluster.secrets.references import (
     Need,
     SecretMissing,
     find_all,
+    given_of,
     needs,
     needs_of,
     registry_secret,
-    text_of,
 )
 from journal.client import Journal
 from journal.errors import JournalError, PermissionDenied, VaultClosed
@@ -94,7 +94,7 @@ class Giver:
             value = await store.read(self.journal, place.record, place.version, reason)
             if value is None:  # it was deleted since
                 raise SecretMissing(f"the secret {value_from} has no value any more")
-            texts[value_from] = text_of(value_from, value)
+            texts[value_from] = given_of(value_from, value, wanted)
         return texts
 
     async def _files(self, local: LocalTask) -> dict[str, str]:

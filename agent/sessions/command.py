@@ -11,6 +11,7 @@ from typing import Protocol
 from agent.sessions.frames import Kind
 from cluster.keys import check_name
 from cluster.ops import ClusterError
+from cluster.records.container_options import HookCommand
 from journal.util.lazy import dataclass
 
 ROWS, COLUMNS = 24, 80
@@ -33,9 +34,12 @@ class Wanted:
     """The terminal's kind, as TERM says it."""
     rows: int = ROWS
     columns: int = COLUMNS
+    hook: HookCommand | None = None
+    """The user, privileges and variables of a hook. Only an agent sets it: it never crosses the network."""
 
     def pack(self) -> bytes:
-        return json.dumps(asdict(self) | ({} if self.command else {"attaches": True})).encode()
+        sent = {name: value for name, value in asdict(self).items() if name != "hook"}
+        return json.dumps(sent | ({} if self.command else {"attaches": True})).encode()
 
     @classmethod
     def unpack(cls, data: bytes, **known: str) -> Wanted:

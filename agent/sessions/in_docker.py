@@ -73,6 +73,9 @@ def in_containers(api: DockerApi, agent_folder: Path | None = None) -> Start:
             "Cmd": list(wanted.command),
             "Env": [f"TERM={wanted.term}"] if wanted.has_terminal and wanted.term else [],
         }
+        if hook := wanted.hook:
+            config |= {"User": hook.user, "Privileged": bool(hook.privileged)}
+            config |= {"WorkingDir": hook.working_directory, "Env": list(hook.environment)}
         if wanted.has_terminal and wanted.rows and wanted.columns:
             config["ConsoleSize"] = [wanted.rows, wanted.columns]  # engines before 23 are told afterwards
         exec_id = await api.exec_create(container_name(wanted.task, wanted.container), config)

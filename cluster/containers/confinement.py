@@ -49,10 +49,10 @@ OPTIONS = frozenset(
     {
         *("cpuLimit", "cpuset", "noEntrypoint", "stopSignal", "groupAdd", "domainname", "dnsOptions"),
         *("hostAddresses", "networkOf", "health", "files", "secretFiles", "mountOptions", "logDriver"),
-        "neverPulls",
+        *("neverPulls", "postStart", "preStop", "existingMounts"),
     }
 )
-"""Of ``ContainerOptions``, those that are safe with any value."""
+"""Of ``ContainerOptions``, those that are safe with any value, but for a hook's ``privileged``."""
 OPTIONS_IF_POSITIVE = frozenset({"pidsLimit", "oomScoreAdj"})
 
 _TMPFS_OPTION = re.compile(
@@ -210,6 +210,8 @@ def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> I
 def _privileges(container: ContainerDefinition, definition: TaskDefinition) -> Iterator[str]:
     if container.privileged:
         yield "privileged"
+    if container.options.has_privileged_hook:
+        yield "a privileged hook"
     for option in container.docker_security_options:
         # A copy of a sandboxed definition has only the mark, which confinement would drop: it must not start.
         if option not in SECURITY_OPTIONS and (option != MARK or definition.sandbox is None):

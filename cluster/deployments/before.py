@@ -79,7 +79,12 @@ def _labels(container: Json) -> dict[str, str]:
     if networks := names_in(labels):
         kept[NETWORKS_LABEL] = networks_label(dict.fromkeys(networks, ("before-release",)))
     options = replace(
-        options_in(labels.get(OPTIONS_LABEL, "{}")), host_addresses={}, health=None, network_of=""
+        options_in(labels.get(OPTIONS_LABEL, "{}")),
+        host_addresses={},
+        health=None,
+        network_of="",
+        post_start=(),
+        pre_stop=(),
     )
     return kept | ({OPTIONS_LABEL: options.label()} if options.label() else {})
 

@@ -25,7 +25,7 @@ from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.records import NetworkMode, TaskDefinition, TaskOverride
 from cluster.records.bundles import ProjectFiles
 from cluster.records.container_hooks import has_hooks
-from cluster.records.container_options import OPTIONS_LABEL
+from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions
 from cluster.records.pins import BORROWS_FROM
 from cluster.records.preparations import PREPARES
 from cluster.storage.bundles import KEEPS_FILES
@@ -87,6 +87,11 @@ PROBES = Demand("synod.health-probes", None, reason="cannot make this health che
 PROJECT_FILES = Demand(PREPARES, None, reason="cannot mount a project's files: its agent is too old")
 NEWER_OPTIONS = Demand(PREPARES, None, reason="knows no secretFiles or neverPulls: its agent is too old")
 HOOKS = Demand("synod.hooks", None, reason="cannot run a drain step or idle probe: its agent is too old")
+COMPOSE_OPTIONS = Demand(
+    "synod.compose-options",
+    None,
+    reason="knows no post_start, pre_stop, create_host_path or secret from a file: its agent is too old",
+)
 BORROWED_VOLUMES = Demand(
     "synod.lends-volumes", None, reason="cannot give the command its service's data: its agent is too old"
 )
@@ -214,6 +219,8 @@ def escape_from_groups(definition: TaskDefinition) -> str:
     for container in definition.container_definitions:
         if container.privileged:
             return f"privileged (container {container.name})"
+        if container.options.has_privileged_hook:
+            return f"a privileged hook (container {container.name})"
         if (runtime := container.options.oci_runtime) not in _IN_KERNEL:
             return f"OCI runtime {runtime[:60]} (container {container.name})"
         linux = container.linux_parameters
@@ -263,8 +270,15 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
         yield NEWER_OPTIONS
     if any(has_hooks(it.docker_labels) for it in definition.container_definitions):
         yield HOOKS
+    if any(_has_compose_options(it.options) for it in definition.container_definitions):
+        yield COMPOSE_OPTIONS
     if any(BORROWS_FROM in container.docker_labels for container in definition.container_definitions):
         yield BORROWED_VOLUMES
+
+
+def _has_compose_options(options: ContainerOptions) -> bool:
+    mounts_secret = any(file.is_mounted for file in options.secret_files)
+    return mounts_secret or bool(options.post_start or options.pre_stop or options.existing_mounts)
 
 
 def _runtime(definition: TaskDefinition) -> Iterator[Demand]:

@@ -45,6 +45,8 @@ class File(Record):
     uid: int = 0
     gid: int = 0
     mode: int = 0o444
+    is_mounted: bool | None = None
+    """Of ``secret_files``: it is mounted read-only instead, and may be binary."""
 
     def problem(self) -> str | None:
         if (
@@ -56,6 +58,29 @@ class File(Record):
         if not (0 <= self.uid < 1 << 31 and 0 <= self.gid < 1 << 31):
             return "uid or gid is out of range"
         return None if 0 <= self.mode <= 0o777 else f"mode {self.mode:o} is outside 0 to 777"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HookCommand(Record):
+    """An entry of Compose's ``post_start`` or ``pre_stop``. What it leaves out is as in its container."""
+
+    command: tuple[str, ...]
+    user: str = ""
+    privileged: bool | None = None
+    working_directory: str = ""
+    environment: tuple[str, ...] = ()
+    """Each as ``NAME=VALUE``."""
+
+    def problem(self) -> str | None:
+        if not self.command:
+            return "the command is empty"
+        if any(
+            "\0" in text for text in (*self.command, self.user, self.working_directory, *self.environment)
+        ):
+            return "it contains a NUL character"
+        if self.working_directory and not self.working_directory.startswith("/"):
+            return f"expected an absolute working directory, got {self.working_directory[:60]!r}"
+        return None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,6 +115,16 @@ class ContainerOptions(Record):
     host_namespaces: tuple[str, ...] = ()
     device_cgroup_rules: tuple[str, ...] = ()
     oci_runtime: str = ""
+    post_start: tuple[HookCommand, ...] = ()
+    """Run in order after each start. The container counts as running once all have succeeded."""
+    pre_stop: tuple[HookCommand, ...] = ()
+    """Run in order before its stop signal."""
+    existing_mounts: tuple[str, ...] = ()
+    """The ``containerPath`` of each mount whose host path must exist, and is not created."""
+
+    @property
+    def has_privileged_hook(self) -> bool:
+        return any(hook.privileged for hook in (*self.post_start, *self.pre_stop))
 
     def changed(self) -> dict[str, Any]:
         """Return the options that do not have their defaults, as the label has them."""

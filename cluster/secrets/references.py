@@ -26,6 +26,7 @@ from journal.security.policy import Read
 
 CURRENT: Final = "AWSCURRENT"
 CREDENTIALS: Final = "repositoryCredentials"
+MOUNTED: Final = "secretMounts"
 FAILED: Final = (
     "ResourceInitializationError: unable to pull secrets or registry auth:"
     " execution resource retrieval failed: "
@@ -66,7 +67,7 @@ class Need(NamedTuple):
 
     container: str
     member: str
-    """``secrets``, ``secretOptions``, ``secretFiles`` or ``repositoryCredentials``."""
+    """``secrets``, ``secretOptions``, ``secretFiles``, ``secretMounts`` or ``repositoryCredentials``."""
     name: str
     """The variable, log option or file that gets the value; empty for credentials."""
     value_from: str
@@ -98,7 +99,7 @@ def needs_of(container: ContainerDefinition) -> Iterator[Need]:
         for option in container.log_configuration.secret_options:
             yield Need(container.name, "secretOptions", option.name, option.value_from)
     for file in container.options.secret_files:
-        yield Need(container.name, "secretFiles", file.path, file.content)
+        yield Need(container.name, MOUNTED if file.is_mounted else "secretFiles", file.path, file.content)
     credentials = container.extra.get(CREDENTIALS)
     if isinstance(credentials, Mapping) and credentials.get("credentialsParameter"):
         yield Need(container.name, CREDENTIALS, "", str(credentials["credentialsParameter"]))
@@ -202,6 +203,14 @@ def find_all(wanted: Iterable[Need], read: Read, region: str) -> dict[str, Found
             f" {where}: invalid parameters: {','.join(names)}"
         )
     return found
+
+
+def given_of(value_from: str, value: bytes, wanted: Iterable[Need]) -> str:
+    """As ``text_of``, but a whole value that is only mounted may be binary: it has surrogate escapes."""
+    is_mounted = all(need.member == MOUNTED for need in wanted if need.value_from == value_from)
+    if is_mounted and not parse(value_from).json_key:
+        return value.decode(errors="surrogateescape")
+    return text_of(value_from, value)
 
 
 def text_of(value_from: str, value: bytes) -> str:

@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping
 from itertools import islice, product
 
 from cluster import keys
+from cluster.containers.stop_hooks import stop_hooks_s
 from cluster.fit.feasible import Judge, need_of_service
 from cluster.kinds import Kind
 from cluster.offers.shares import release_hold
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, LastStatus, ServiceStatus, TaskDefinition
-from cluster.records.container_hooks import drain_step
 from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState, less
@@ -103,15 +103,14 @@ def _new_holds(making: Making, definition: TaskDefinition, gone: list[TaskView])
 
 
 def _drain_s(state: ClusterState, view: TaskView) -> float:
-    """Return how long balancers and drain steps may put a task's SIGTERM off."""
+    """Return how long balancers, drain steps and ``pre_stop`` may put a task's SIGTERM off."""
     holds, definition = (
         state.seen(view.cluster, view.id).values(),
         state.definition(view.task.task_definition),
     )
     containers = definition.record.container_definitions if definition else ()
-    steps = filter(None, (drain_step(container.docker_labels) for container in containers))
     delays_s = (target.drain_s for at in holds for target in at.record.targets)
-    return max(delays_s, default=0) + sum(step.seconds for step in steps)
+    return max(delays_s, default=0) + sum(map(stop_hooks_s, containers))
 
 
 def _after_step(making: Making, instances: set[str]) -> PlannedState:

@@ -1,4 +1,4 @@
-"""Drain steps and idle probes: their labels, the agent's decisions, and its shell on virtual time.
+"""Hooks of containers: their labels, the agent's decisions, and its shell on virtual time.
 
 Real processes and containers are in ``test_both_runtimes.py``.
 """
@@ -16,10 +16,11 @@ import structlog
 import trio
 from trio.testing import MockClock
 
-from agent.control.hooks import PROBE_S_MAX, Hooks
-from agent.decide.actions import Drain, Terminate
+from agent.control.hooks import PROBE_S_MAX, START_TRIES_MAX, Hooks
+from agent.decide.actions import Drain, Terminate, WriteDown
 from agent.decide.idleness import Idleness
 from agent.decide.model import ContainerState, LocalTask, Phase
+from agent.decide.post_start import WAITS, Progress
 from agent.sessions.command import CannotRun, Wanted
 from api.commands.service_edits import Edits, edited, empty_definition
 from api.commands.session import Misused
@@ -34,6 +35,7 @@ from cluster.records.container_hooks import (
     Hook,
     drain_step,
 )
+from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions, HookCommand
 from cluster.state import At
 from journal.types import Revision
 from tests.agent.decide.test_reconcile import (
@@ -227,3 +229,91 @@ async def test_a_preempted_task_cannot_drain_for_long(
         hooks.drain(*WHERE)
         await news.receive()
     assert trio.current_time() == ends
+
+
+def with_hooks(**commands: str) -> LocalTask:
+    """Return a task with a hook for each letter of ``post_start`` and ``pre_stop``."""
+    hooks: Any = {key: tuple(HookCommand(command=(it,)) for it in text) for key, text in commands.items()}
+    main = replace(MAIN, docker_labels={OPTIONS_LABEL: ContainerOptions(**hooks).label()})
+    return replace(LOCAL, definition=replace(DEFINITION, container_definitions=(main,)))
+
+
+@dataclass
+class Letters:
+    """Each command takes 10 s. ``x`` fails, and ``n`` cannot start."""
+
+    ran: str = ""
+
+    @asynccontextmanager
+    async def start(self, wanted: Wanted) -> AsyncIterator[Any]:
+        self.ran += wanted.command[0]
+        if self.ran[-1] == "n":
+            raise CannotRun("no such user")
+        yield self
+
+    async def hear(self, _data: bytes) -> None:
+        pass
+
+    async def run(self, _say: object) -> int:
+        await trio.sleep(10)
+        return 3 * self.ran.endswith("x")
+
+
+def test_a_task_runs_once_post_start_has_succeeded() -> None:
+    def decided(state: ContainerState, progress: Progress) -> Any:
+        local = {"t": with_hooks(post_start="ab")}
+        return decide(local=local, containers={WHERE: state}, post_start={WHERE: progress})
+
+    running = replace(RUNNING, started_at=1.0)
+    waiting = only_report(decided(running, Progress(succeeded=1))).status
+    assert (waiting.last_status, waiting.containers[0].reason) == (LastStatus.PENDING, WAITS)
+    assert only_report(decided(running, Progress(succeeded=2))).status.last_status is LastStatus.RUNNING
+
+    [stop] = decided(running, Progress(failure="it failed")).actions
+    assert isinstance(stop, WriteDown)
+    assert (stop.local.task.stop_code, stop.local.task.stopped_reason) == (
+        StopCode.TASK_FAILED_TO_START,
+        "it failed",
+    )
+
+    exited = replace(running, phase=Phase.STOPPED, exit_code=0, stopped_at=2.0)
+    codes = [only_report(decided(exited, Progress(succeeded=count))).status.stop_code for count in (1, 2)]
+    assert codes == [StopCode.TASK_FAILED_TO_START, StopCode.ESSENTIAL_CONTAINER_EXITED]
+
+
+def test_sigterm_waits_for_pre_stop_even_during_post_start() -> None:
+    local = {"t": replace(LOCAL_STOPPED, definition=with_hooks(post_start="a", pre_stop="b").definition)}
+    view = {"desired": desired(STOPPED_TASK, 4), "local": local, "containers": {WHERE: RUNNING}}
+    assert decide(**view).actions == (Drain(*WHERE),)
+    assert decide(**view, drained={WHERE}).actions == (Terminate(*WHERE),)
+
+
+@pytest.mark.parametrize(
+    ("hooks", "ran", "succeeded", "failure"),
+    [
+        ("abc", "abbc", 3, ""),
+        ("axc", "axx", 1, "post_start[1] failed: exit code 3"),
+        ("anc", "a" + "n" * (5 + START_TRIES_MAX), 1, "post_start[1] failed: no such user"),
+    ],
+)
+async def test_post_start_runs_in_order_until_one_fails_and_outlasts_its_agent(
+    tmp_path: Path, autojump_clock: MockClock, hooks: str, ran: str, succeeded: int, failure: str
+) -> None:
+    commands: Any = Letters()
+    for lifetime_s in (14.5, 100, 100):
+        async with agent(tmp_path, commands, with_hooks(post_start=hooks)) as (process, _):
+            await trio.sleep(lifetime_s)
+    progress = process.post_start[WHERE]
+    assert (commands.ran, progress.succeeded) == (ran, succeeded)
+    assert progress.failure.partition(": ")[2] == failure
+
+
+@pytest.mark.parametrize(("hooks", "ran"), [("ab", "ab"), ("axb", "ax"), ("a" * 20, "a" * 12)])
+async def test_pre_stop_runs_in_order_until_one_fails_or_its_time_is_over(
+    tmp_path: Path, autojump_clock: MockClock, hooks: str, ran: str
+) -> None:
+    commands: Any = Letters()
+    async with agent(tmp_path, commands, with_hooks(pre_stop=hooks)) as (process, news):
+        process.drain(*WHERE)
+        await news.receive()
+        assert process.drained == {WHERE} and commands.ran[:12] == ran and trio.current_time() <= 120
