@@ -29,6 +29,7 @@ from cluster.controller import Controller
 from cluster.controller.program import run_watched
 from cluster.controller.runtime import Runtime
 from cluster.feed import SharedFeed, share
+from cluster.secrets.exposed import CHECK_EVERY_S, unsafe_projects
 from journal.client import Journal
 from journal.collector import calm_the_collector
 from journal.http import Door, HttpServer, Limits, listeners
@@ -182,6 +183,17 @@ def _start(
             nursery.start_soon(watched.clock.when_certain, task)
     runtime = Runtime(api.journal, feed, controllers, rng=api.rng, wall=api.wall, log=api.log, access=access)
     nursery.start_soon(run_watched, runtime, watched)
+    nursery.start_soon(_name_unsafe_projects, feed, watched)
+
+
+async def _name_unsafe_projects(feed: SharedFeed, watched: Monitoring) -> None:
+    """Keep the projects that have unencrypted secrets among the process's unsafe settings."""
+    named: list[str] = []
+    while True:
+        others = [setting for setting in watched.unsafe if setting not in named]
+        named = list(unsafe_projects(feed.state))
+        watched.unsafe[:] = [*others, *named]
+        await trio.sleep(CHECK_EVERY_S)
 
 
 @asynccontextmanager

@@ -162,37 +162,48 @@ def host_path_data(
     wanted: Mapping[str, TaskDefinition],
 ) -> tuple[list[Offer], list[str]]:
     """Return the offers that give a project's new volume for host paths its home where they are written
-    until now, and notes. Placement would choose any machine, and keep the services away from their data."""
+    until now, and notes. Placement would choose any machine, and keep the services away from their data.
+
+    Raises ``PlanInvalid`` if that place is not known, unless the file's constraints choose one.
+    """
     name = host_paths_name(project)
     users = [(it, volume) for it in wanted.values() for volume in pinned_volumes(it) if volume.name == name]
     if not users:
         return [], []
     where = Whereabouts(state, cluster, [users[0][1]])
-    paths = Overlapping(use.data for it, _ in users for use in uses_of(it) if use.data.startswith("/"))
-    hosts = {
-        task.instance
-        for view in views
-        for task in (unstopped(state, cluster, view.name) if view.service.is_replica else ())
-        if any(use.data in paths for use in uses_in(state, [task.task.task_definition]))
-    }
     if any(it.instance or it.problem for it in where.locations):
         return [], []
-    if not hosts:
-        earlier = uses_in(state, (it.service.task_definition for it in views if not it.service.project))
-        lost = (
-            "no task runs that shows where the host paths were written, so their services may start on"
-            f" another machine, without the data; `synod volume list` shows where {name} keeps them"
-        )
-        return [], [lost] if any(use.data in paths for use in earlier) else []
-    host = state.instance(cluster, min(hosts))
-    assert host is not None
-    can_run = DOCKER in runtimes_of(host.attributes) or not any(needs_container(it) for it, _ in users)
-    if len(hosts) == 1 and can_run and host.status is InstanceStatus.ACTIVE:
+    paths = Overlapping(use.data for it, _ in users for use in uses_of(it) if use.data.startswith("/"))
+
+    def writes(definition: str) -> bool:
+        return any(use.data in paths for use in uses_in(state, [definition]))
+
+    def was_pinned(definition: str) -> bool:
+        at = state.definition(definition)
+        return at is not None and any(volume.name == name for volume in pinned_volumes(at.record))
+
+    writers = [view for view in views if view.service.is_replica]
+    tasks = (task for view in writers for task in unstopped(state, cluster, view.name))
+    hosts = {task.instance for task in tasks if writes(task.task.task_definition)}
+    machines = [view for view in state.instances(cluster) if view.status is not InstanceStatus.INACTIVE]
+    host = state.instance(cluster, min(hosts)) if len(hosts) == 1 else None
+    if host and (DOCKER in runtimes_of(host.attributes) or not any(needs_container(it) for it, _ in users)):
         return list(where.conditions(host.id)), []
-    return [], [
-        f"host paths are written on instance {named(sorted(hosts))} until now, and their services may move"
-        f" to another, without the data; `synod volume list` shows where {name} keeps them"
-    ]
+    earlier = (view.service.task_definition for view in writers)
+    has_data = hosts or any(writes(definition) and not was_pinned(definition) for definition in earlier)
+    if not has_data or len(machines) < 2:
+        return [], []
+    seen = (
+        f"are written on instance {named(sorted(hosts))}"
+        if hosts
+        else "were written by tasks that have stopped"
+    )
+    if any(definition.placement_constraints for definition, _ in users):
+        return [], [f"host paths {seen}; the constraints must exclude the machines without the data"]
+    raise PlanInvalid(
+        f"host paths {seen}, and their services could start on a machine without the data; choose one with"
+        " `deploy.placement.constraints: [node.hostname == NAME]`"
+    )
 
 
 def image_data_notes(

@@ -14,6 +14,7 @@ from api.apply.plan import Draft
 from api.apply.steps import CREATE, KEEP, UPDATE, PlanInvalid, Step
 from api.auth.policy.charging import check_service_change, denied, shown_families
 from api.compose.project import Member
+from api.compose.translate.placement import DISTINCT
 from api.compose.translate.section import listed
 from api.ecs.amended import as_release, is_deployed
 from cluster import keys, offers
@@ -225,6 +226,9 @@ class MemberPlanning:
         primary, release = view.service.deployments[0], self._draft.wishes.releases.get(view.name)
         if release and _has_other_images(release, primary):
             return "it ran another image"
+        is_apart = any(not constraint.expression for constraint in view.service.placement_constraints)
+        if DISTINCT in member.service.get("placementConstraints", ()) and not is_apart:
+            return "its tasks must run on different machines"
         if primary.before and progress_of(view).rollout_state is RolloutState.FAILED:
             return "the command before it failed"
         failed = rolled_back_from(view)

@@ -25,6 +25,8 @@ class Plan:
     steps: list[Step] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     definitions: list[TaskDefinition] = field(default_factory=list)
+    own_secrets: set[str] = field(default_factory=set)
+    """Their references to the values that this apply brings."""
     runs_jobs: bool = False
     lends_volumes: bool = False
     """Whether one of those gets its service's volumes at its image's ``VOLUME``."""
@@ -71,3 +73,5 @@ class Draft:
         self.outgoing: dict[str, dict[str, str]] = {}
         """By service: see ``api.apply.routes``."""
         self.deployed: dict[str, Service] = {}
+        self.secrets: tuple[str, ...] = ()
+        """The new ``Project.secrets``."""

@@ -15,8 +15,9 @@ from api.apply.members import MemberPlanning
 from api.apply.plan import Draft, Plan, Wishes
 from api.apply.record import project_offer
 from api.apply.rehearsal import Rehearsal
+from api.apply.secrets import ProjectSecrets
 from api.apply.steps import REMOVE, PlanInvalid, Step
-from api.apply.trials import Trial, trials_of
+from api.apply.trials import Trial, check_constraints, trials_of
 from api.auth.policy.charging import denied, shown_families
 from api.aws.errors import ApiError
 from api.compose.project import ProjectSpec
@@ -30,6 +31,7 @@ from cluster.deployments.projects import is_active, service_name, services_of
 from cluster.keys import check_name
 from cluster.records import InstanceStatus, Service, ServiceStatus
 from cluster.records.services import Condition
+from cluster.secrets.exposed import exposed_in
 from cluster.state import ServiceView
 from cluster.storage.handover import Handover, handover, unstopped
 
@@ -78,6 +80,7 @@ class _Planning:
                 draft.wanted[name] = checked_definition(replace(self._do.call, params=member.definition))
         self._check_name()
         await self._find_services()
+        secrets = await self._store_secrets()
         self._choose_team()
         pinned = self._take_over()
         moves = handover(self._state, draft.views, draft.wanted)
@@ -88,11 +91,12 @@ class _Planning:
         for name, member in draft.members.items():
             with _about(name):
                 await members.add(member, described[name], moves)
-        pins, notes = adoption.host_path_data(
-            self._state, self._cluster, draft.spec.name, draft.views, draft.wanted
-        )
-        self._do.offers += () if pinned else pins
-        draft.plan.notes += notes
+        if not pinned:
+            pins, notes = adoption.host_path_data(
+                self._state, self._cluster, draft.spec.name, draft.views, draft.wanted
+            )
+            self._do.offers += pins
+            draft.plan.notes += notes
         for view in draft.views:
             if view.name not in draft.members and is_active(view):
                 await self._remove(_of_project(view, draft.spec.name))
@@ -101,8 +105,30 @@ class _Planning:
                 raise PlanInvalid(why)
             draft.plan.notes.append(why)
         draft.plan.trials += self._trials(moves)
+        for service in draft.deployed.values():
+            check_constraints(self._state, self._cluster, service)
+        draft.secrets = await secrets.prune(draft.wanted.values())
         draft.plan.offer = await project_offer(draft)
         return draft.plan
+
+    async def _store_secrets(self) -> ProjectSecrets:
+        """Put references to the project's secrets into its members' definitions."""
+        draft, secrets = self._draft, ProjectSecrets(self._do, self._draft.spec.name)
+        for name, member in draft.members.items():
+            with _about(name):
+                draft.members[name] = resolved = await secrets.resolved(member, draft.spec.secrets)
+                if resolved != member:
+                    draft.wanted[name] = checked_definition(
+                        replace(self._do.call, params=resolved.definition)
+                    )
+        draft.plan.steps += secrets.steps
+        draft.plan.own_secrets = secrets.references
+        if exposed := exposed_in(self._state, draft.views):
+            draft.plan.notes.append(
+                f"the secrets of {listed(exposed)} were stored unencrypted, and remain in their earlier task"
+                " definitions and in backups: change their values"
+            )
+        return secrets
 
     async def _remove(self, view: ServiceView) -> None:
         """Delete a service, or leave that until its routes have moved."""

@@ -43,7 +43,7 @@ async def project_offer(draft: Draft) -> Offer | None:
             await draft.rehearsal.allowed("UpdateService", {"cluster": draft.cluster, "service": service})
     if draft.record:
         before = _with_history(draft, before, members)
-    record = replace(before, members=tuple(members), team=draft.team, updated_at=now)
+    record = replace(before, members=tuple(members), secrets=draft.secrets, team=draft.team, updated_at=now)
     if draft.wishes.take_over and draft.taken:
         record = replace(record, is_taken_over=True)
     revision = draft.record.revision if draft.record else 0

@@ -50,7 +50,7 @@ class Rehearsal:
         self.offers: list[Offer] = []
         self.warnings: list[str] = []
         self.call = _OnCopy(**{each.name: getattr(call, each.name) for each in fields(call)}, copy=self.state)
-        self._require, self._dry_run = require, dry_run
+        self.require, self.dry_run = require, dry_run
 
     def check(self, operation: str, params: Json) -> dict[str, str]:
         """Check parameters as the API does; return its warnings."""
@@ -62,8 +62,8 @@ class Rehearsal:
         """Return a call, once its parameters are valid and the caller may make it."""
         warnings = self.check(operation, params)
         call = replace(self.call, operation=operation, params=params, warnings=warnings)
-        if operation.startswith("Describe") or not self._dry_run:
-            await self._require(list(RIGHTS[operation](call)))
+        if operation.startswith("Describe") or not self.dry_run:
+            await self.require(list(RIGHTS[operation](call)))
         return call
 
     async def describe_definition(self, family: str) -> Json | None:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from api.apply.steps import PlanInvalid
 from cluster.containers.runtimes import needs_container
-from cluster.fit.feasible import Judge, need_of_service
+from cluster.fit.feasible import MEMBER_OF, Judge, need_of_service
 from cluster.kinds import Kind, digest
 from cluster.records import ContainerDefinition, InstanceStatus, Service, TaskDefinition, task_of
 from cluster.records.container_options import OPTIONS_LABEL
@@ -78,6 +78,25 @@ def trials_of(
             task = replace(task, image_digests=primary.image_digests, project_files=primary.project_files)
             request = Preparation(task=task, definition=definition)
             yield Trial(service.service_name, (cluster, machine.id, name), request)
+
+
+def check_constraints(state: ClusterState, cluster: str, service: Service) -> None:
+    """Raise ``PlanInvalid`` if a definition's constraints keep it off every machine, and no pool may add one.
+
+    Its old tasks would run on, where the file forbids them.
+    """
+    registered = state.definition(service.task_definition)
+    if registered is None or not (registered.record.placement_constraints and service.desired_count):
+        return
+    judge = Judge(state, need_of_service(replace(service, placement_constraints=()), registered.record))
+    if not service.is_replica or judge.looks_at_tasks or pools_of(state, cluster, service).items:
+        return
+    refusals = [
+        judge.belongs(view) for view in state.instances(cluster) if view.status is InstanceStatus.ACTIVE
+    ]
+    reasons = [refusal.reason for refusal in refusals if refusal and refusal.code == MEMBER_OF]
+    if reasons and all(refusals):
+        raise PlanInvalid(f"no machine takes service {service.service_name}: one {reasons[0]}")
 
 
 def _require_machine(judge: Judge, cluster: str, service: Service) -> None:

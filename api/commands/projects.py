@@ -14,6 +14,7 @@ from api.apply.plan import Plan, Wishes
 from api.apply.project import MEMBERS_MAX, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
 from api.apply.routes import AvoidableGap
+from api.apply.secrets import ProjectSecrets
 from api.apply.steps import REMOVE, PlanInvalid
 from api.auth.policy.needs import Need
 from api.commands import https_routes
@@ -174,8 +175,8 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
             for one in plan.definitions
             for c in one.container_definitions
             for it in c.options.secret_files
-        }:
-            await require_secret(session, name, "external: true")
+        } - plan.own_secrets:
+            await require_secret(session, name, "the release" if wishes.releases else "external: true")
         if any(map(needs_container, plan.definitions)) and (why := no_docker(rehearsal.state, cluster)):
             if plan.offer is not None and not dry_run:
                 way_out = "To run the file's commands as processes instead: `synod apply --processes`."
@@ -321,7 +322,7 @@ async def wait_project(session: Session, *, cluster: str, name: str) -> Json:
 
 
 async def delete_project(session: Session, *, cluster: str, name: str, wait: bool = False) -> Json:
-    """Delete a project's routes, then its services and its record at once. Volumes and definitions stay."""
+    """Delete a project's routes, then its services, secrets and record. Volumes and definitions stay."""
     if name not in projects_of((await session.feed()).state, cluster):
         await session.permissions.require("ecs:DeleteService", f"service/{cluster}/{name}-*", cluster)
     await list_projects(session, cluster=cluster, name=name)
@@ -343,6 +344,7 @@ async def delete_project(session: Session, *, cluster: str, name: str, wait: boo
             await rehearsal.delete(view)
         for member in () if views else project.members:  # the record alone is left
             await rehearsal.allowed("DeleteService", {"cluster": cluster, "service": member.service})
+        await ProjectSecrets(rehearsal, name).erase_all()
         gone = delete_if(Kind.PROJECT.key(cluster, name), revision, f"delete project {name}")
         return offers.together(gone, *rehearsal.offers), sorted(views)
 

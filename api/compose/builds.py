@@ -17,7 +17,7 @@ _LISTS = {"cache_from": "cache-from", "cache_to": "cache-to", "extra_hosts": "ad
 _LISTS |= {"tags": "tag", "entitlements": "allow", "no_cache_filter": "no-cache-filter"}
 _PAIRS = {"args": "build-arg", "labels": "label"}
 _FLAGS = {"no_cache": "no-cache", "pull": "pull"}
-_IGNORED = ("isolation", "privileged", "provenance", "sbom")
+_IGNORED = ("provenance", "sbom")
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +82,10 @@ def _build(model: Mapping[str, Any], name: str) -> Build:
     build = service["build"]
     if not build["context"]:
         raise Unfit(f"{where}: context is required")
+    if build.get("privileged"):
+        raise Unfit(f"{where}.privileged: not supported: use entitlements")
+    if build.get("isolation", "default") != "default":
+        raise Unfit(f"{where}.isolation: expected default, got {said(build['isolation'])}")
     platforms = [service["platform"]] if "platform" in service else build.get("platforms", [])
     if len(platforms) > 1:
         raise Unfit(f"{where}.platforms: one image is built; choose with the service's platform")

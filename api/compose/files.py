@@ -9,12 +9,15 @@ from typing import Any
 from api.compose.load import File, Loaded
 from api.compose.load.source import naming
 from api.compose.translate import Translated, translate
+from api.compose.translate.grants import ReadSecret, no_files
 
 
-def project_of(files: Sequence[File], loaded: Loaded, *, processes: bool = False) -> Translated:
+def project_of(
+    files: Sequence[File], loaded: Loaded, *, processes: bool = False, read_secret: ReadSecret = no_files
+) -> Translated:
     """Return what the cluster is to run for loaded files, with all notes. Raises ``InputInvalid``."""
     with naming(", ".join(file.name for file in files)):
-        made = translate(loaded.model, processes)
+        made = translate(loaded.model, processes, read_secret)
     spec = replace(made.spec, inactive=loaded.inactive, former_names=loaded.former_names)
     spec = replace(spec, start_first=start_first(loaded.model))
     return Translated(spec, (*loaded.notes, *made.notes))

@@ -14,8 +14,14 @@ from journal.util.lazy import dataclass
 GRACE, GRACE_S = "healthCheckGracePeriodSeconds", 600
 """Compose never stops an unhealthy container, so many files have a check that gives up before their program
 has started. Such a task would be replaced again and again. A value that was set by hand goes first."""
-FEATURES = {"before": "the command before a release", "https": "the label io.synod.https"}
-"""The fields of ``Member`` that an API of an earlier release would silently drop, as people know them."""
+FEATURES = {
+    "before": "the command before a release",
+    "https": "the label io.synod.https",
+    "secrets": "the project's secrets",
+}
+"""The fields that an API of an earlier release would silently drop, as people know them."""
+OWN_SECRET = "project-secret:"
+"""Before a key of ``ProjectSpec.secrets``, it refers to that secret in a definition's ``secret_files``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,8 +60,15 @@ class ProjectSpec(Record):
     """Other names that release 0.2.0 gave to these files' projects. None if the user named the project."""
     start_first: tuple[str, ...] = ()
     """Services of the file that have ``order: start-first``, whether or not that can hold."""
+    secrets: Mapping[str, str] = field(default_factory=dict, hash=False, repr=False)
+    """Values in Base64, by their names in the file. ``api.apply.secrets`` encrypts them."""
 
     @property
     def features(self) -> list[str]:
         """Return those of ``FEATURES`` that it uses."""
-        return [name for name in FEATURES if any(getattr(member, name) for member in self.members)]
+        used = {
+            "before": any(member.before for member in self.members),
+            "https": any(member.https for member in self.members),
+            "secrets": self.secrets,
+        }
+        return [name for name in FEATURES if used[name]]

@@ -54,6 +54,8 @@ class Project(Record):
     """What ran when an apply last only looked for newer images. If it found one, this is ``earlier``."""
     is_taken_over: bool = False
     """Whether ``apply --take-over`` has replaced containers of Docker Compose."""
+    secrets: tuple[str, ...] = ()
+    """The names of the secrets that its applies have stored. They are deleted with it."""
     team: str = ""
     created_at: float = 0.0
     updated_at: float = 0.0

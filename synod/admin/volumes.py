@@ -25,6 +25,7 @@ from cluster.records.pins import Pinned
 from cluster.records.shares import SERVICE
 from cluster.state import At, ClusterState, InstanceView, TaskView
 from cluster.status.volume_rows import known_names, mounting_services, partial_copies
+from cluster.storage.host_paths import why_not_moved
 from cluster.storage.volumes import (
     SHOWN,
     copies,
@@ -178,6 +179,8 @@ class Volumes:
                     f"instances {source} and {target.id[:SHOWN]} have the same Docker engine id"
                 )
             return None
+        if why := why_not_moved(self._state, self.cluster, name, target.id):
+            raise VolumeRefused(why)
         if not here.portable:
             raise VolumeRefused(f"volume {name} has a driver or driver options: Synod cannot copy its data")
         for instance, inspected in ((source, here), (target.id[:SHOWN], there)):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -16,9 +17,11 @@ from api.compose.files import project_of, start_first
 from api.compose.load import File, Loaded, Source, default_files, load, project_name
 from api.compose.load.source import naming
 from api.compose.project import FEATURES, ProjectSpec
+from api.compose.translate.grants import SecretFile
 from api.compose.translate.volumes import NOT_COPIED
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
+from cluster.secrets.versions import VALUE_BYTES_MAX
 from journal.util.files import exists, is_dir
 from journal.util.lazy import dataclass
 from journal.util.text import printable
@@ -100,7 +103,7 @@ def projects_in(
             _check(written, loaded)  # builds take long
             model, notes = build(loaded.model)
             loaded = replace(loaded, model=model, notes=(*loaded.notes, *notes))
-        made = project_of(written, loaded, processes=is_processes)
+        made = project_of(written, loaded, processes=is_processes, read_secret=read_secret)
         notes = [*made.notes, *_absent_files(loaded.model)]
         directory = "" if is_processes else own[0].folder
         found.append(Project(made.spec, names, tuple(f"{names}: {note}" for note in notes), directory))
@@ -122,7 +125,8 @@ def _check(files: Sequence[File], loaded: Loaded) -> None:
     """Raise ``InputInvalid`` where a project would be refused once its images are built."""
     with naming(", ".join(each.name for each in files)):
         builds = builds_of(loaded.model)
-    project_of(files, replace(loaded, model=with_images(loaded.model, [(it, it.tag) for it in builds])))
+    model = with_images(loaded.model, [(it, it.tag) for it in builds])
+    project_of(files, replace(loaded, model=model), read_secret=read_secret)
 
 
 def _absent_files(model: Mapping[str, Any]) -> Iterator[str]:
@@ -131,6 +135,20 @@ def _absent_files(model: Mapping[str, Any]) -> Iterator[str]:
         for name, given in model.get(kind, {}).items():
             if "file" in given and not os.path.exists(given["file"]):  # noqa: PTH110  (never raises)
                 yield f"{kind}.{name}: there is no file {given['file']} on this machine"
+
+
+def read_secret(path: str) -> SecretFile:
+    """Return a secret's file, or more of it than a secret may have. Raises ``ValueError``."""
+    try:
+        facts = Path(path).stat()
+        if not stat.S_ISREG(facts.st_mode):
+            raise ValueError(f"{printable(path)} is not a regular file")
+        with Path(path).open("rb") as file:
+            return SecretFile(
+                file.read(VALUE_BYTES_MAX + 1), facts.st_mode & 0o777, facts.st_uid, facts.st_gid
+            )
+    except OSError as error:
+        raise ValueError(f"cannot read {printable(path)}: {error.strerror}") from None
 
 
 def runs_as_processes(target: KeyTarget, cluster: str, model: Mapping[str, Any]) -> bool:

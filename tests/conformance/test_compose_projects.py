@@ -80,7 +80,7 @@ def engine() -> Iterator[Dockerd]:
 
 @pytest.fixture(scope="module")
 def cluster(engine: Dockerd, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with local_cluster(tmp_path_factory.mktemp("cluster"), [engine.socket] * 2, "off") as running:
+    with local_cluster(tmp_path_factory.mktemp("cluster"), [engine.socket] * 2, "local") as running:
         yield running
 
 

@@ -124,6 +124,32 @@ def test_a_project_from_up_to_down(site, running, monkeypatch):
     assert "project shop: removed" in site.must("project", "down").out
 
 
+def test_a_cluster_without_keys_refuses_secrets(site):
+    text = f"services: {{a: {{image: {IMAGE}, secrets: [a]}}}}\nsecrets: {{a: {{environment: RELEASE}}}}"
+    done = site.synod("apply", "-p", "keyless", "-", stdin=text)
+    assert done.code and "cannot be encrypted" in done.err and "Nothing was changed" in done.err
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("keys", "reason"),
+    [
+        ("post_start: [{command: 'false'}]", "post_start[0] failed: exit code 1"),
+        ("post_start: [{command: 'true', user: absent}]", "post_start[0] failed"),
+        (
+            "volumes: [{type: bind, source: ./absent, target: /a, bind: {create_host_path: false}}]",
+            "not exist",
+        ),
+    ],
+)
+def test_a_service_that_cannot_start_as_its_file_says_is_not_up(site, keys, reason):
+    service = f"image: {IMAGE}, init: true, command: sleep 600, {keys}"
+    Path("compose.yaml").write_text(f"name: failing\nservices: {{app: {{{service}}}}}")
+    done = site.synod("apply", "--wait")
+    site.must("project", "down")
+    assert done.code == 1 and reason in done.err and not Path("absent").exists()
+
+
 @pytest.mark.long
 def test_what_the_second_release_merged_moves_over_with_its_data(site, running, second, monkeypatch):
     text = SHOP % "wiki" + WEB + "    depends_on: [db]" + DB % "db"

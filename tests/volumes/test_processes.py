@@ -19,6 +19,7 @@ from agent.volumes.keeper import SEEDING
 from cluster import keys, offers
 from cluster.feed import follow
 from cluster.records import Task, TaskDefinition, VolumeHome, task_of
+from cluster.records.pins import host_paths_name
 from journal import sync
 from journal.client import connect
 from schedulers.run_task import RunRequest, run_tasks
@@ -211,6 +212,17 @@ def test_a_move_overwrites_no_other_copy(site: Machines) -> None:
     onto = site.synod("volume", "move", "twice", "--to", other)
     assert onto.code == 2 and "would be overwritten" in onto.err, onto
     assert rows(site.data(other, "twice")) == ["theirs"]
+
+
+def test_a_project_is_not_moved_away_from_its_host_paths(site: Machines, tmp_path: Path) -> None:
+    service = f"image: any, command: sleep 3600, volumes: ['{tmp_path}:{tmp_path}']"
+    site.must("apply", "--processes", "-", stdin=f"name: bound\nservices: {{db: {{{service}}}}}")
+    name = host_paths_name("bound")
+    other = site.other(site.until_state(name, "ok")["instance"])
+    refused = site.synod("volume", "move", name, "--to", other)
+    assert refused.code == 2 and f"cannot copy: {tmp_path}." in refused.err, refused
+    site.must("volume", "pin", name, other, "--empty")
+    assert site.volumes()[name]["instance"] == other
 
 
 def test_run_task_start_task_and_programs_obey(site: Machines) -> None:

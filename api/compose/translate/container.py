@@ -8,10 +8,11 @@ from difflib import get_close_matches
 
 from api.compose import https
 from api.compose.translate.draft import Draft
+from api.compose.translate.section import Section
 from api.files.shape import said
 from cluster.containers.images import is_built
 from cluster.records.container_hooks import HOOK_LABELS
-from cluster.records.container_options import LOG_DRIVERS, CheckTimes
+from cluster.records.container_options import LOG_DRIVERS, CheckTimes, HookCommand
 from cluster.records.health_checks import ECS_RANGES
 from cluster.records.pins import SHARES_DATA
 from cluster.syntax.commands import words_without_shell
@@ -34,8 +35,13 @@ _ARCHITECTURES = {"amd64": "X86_64", "x86_64": "X86_64", "arm64": "ARM64", "aarc
 
 
 def describe(draft: Draft) -> None:
-    for step in (_image, _program, _rights, _namespaces, _logging, _health):
+    for step in (_image, _program, _rights, _namespaces, _logging, _health, _hooks):
         step(draft)
+
+
+def pulls_always(draft: Draft) -> bool:
+    """Say whether each apply looks for a newer image. That also satisfies a policy with an interval."""
+    return draft.given.text("pull_policy") not in ("", "missing", "if_not_present", "build", "never")
 
 
 def _is_image(text: str) -> bool:
@@ -56,11 +62,10 @@ def _image(draft: Draft) -> None:
         raise given.refuse("image", f"{expected}, got {said(given.text('image'))}")
     draft.set(name=draft.container_name, image=given.text("image"))
     policy = given.text("pull_policy")
-    if policy not in ("", "missing", "if_not_present", "build", "always", "never"):
-        given.note("pull_policy", "ignored: the image is pulled again only by `synod apply --pull`")
-    draft.set_option(
-        given, "pull_policy", never_pulls=policy == "never" and not is_built(given.text("image"))
-    )
+    if pulls_always(draft) and policy != "always":
+        given.note("pull_policy", "every apply checks for a newer image")
+    never_pulls = policy == "never" and not draft.is_process and not is_built(given.text("image"))
+    draft.set_option(given, "pull_policy", never_pulls=never_pulls)
     if platform := given.text("platform"):
         system, architecture, *_ = *platform.lower().split("/"), ""
         if system != "linux" or architecture not in ("", *_ARCHITECTURES):
@@ -108,8 +113,27 @@ def _program(draft: Draft) -> None:
     draft.set_option(given, "stop_signal", stop_signal=given.text("stop_signal"))
 
 
+def _hooks(draft: Draft) -> None:
+    for key in ("post_start", "pre_stop"):
+        draft.set_option(draft.given, key, **{key: tuple(map(_hook, draft.given.parts(key)))})
+
+
+def _hook(given: Section) -> HookCommand:
+    hook = HookCommand(
+        command=tuple(given.texts("command")),
+        user=given.text("user"),
+        privileged=given.flag("privileged") or None,
+        working_directory=given.text("working_dir"),
+        environment=tuple(f"{name}={value}" for name, value in sorted(given.settings("environment").items())),
+    )
+    if problem := hook.problem():
+        raise given.refuse("", problem)
+    return hook
+
+
 def _rights(draft: Draft) -> None:
     given = draft.given
+    given.choice("isolation", ("default",))
     draft.set(
         user=given.text("user"),
         privileged=given.flag("privileged"),
@@ -141,7 +165,8 @@ def _logging(draft: Draft) -> None:
     given = draft.given.part("logging")
     driver = given.choice("driver", _LOG_DRIVERS) or "json-file"
     if driver in LOG_DRIVERS:
-        draft.set_option(given, "driver", log_driver=driver)
+        if not draft.is_process or driver == "none":  # a process's log is local
+            draft.set_option(given, "driver", log_driver=driver)
         driver = "json-file"
     if given:
         draft.set(logConfiguration={"logDriver": driver, "options": given.settings("options")})
@@ -162,7 +187,7 @@ def _health(draft: Draft) -> None:
         draft.set(healthCheck={"command": ["NONE"]})
         return
     if not test:
-        if times != CheckTimes():
+        if times != CheckTimes() and not draft.is_process:  # without an image there is no check
             draft.set_option(given, "", health=times)
         return
     if test[0] not in ("CMD", "CMD-SHELL"):
@@ -177,7 +202,7 @@ def _health(draft: Draft) -> None:
     if taken != asked and draft.is_process:
         changed = ", ".join(f"{name} {taken[name]}" for name in taken if taken[name] != asked[name])
         given.note("", f"a process is checked within ECS's ranges, so with {changed}")
-    elif taken != asked or times.start_interval_ms:
+    elif not draft.is_process and (taken != asked or times.start_interval_ms):
         draft.set_option(given, "start_interval", health=times)
 
 

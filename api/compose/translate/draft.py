@@ -10,6 +10,10 @@ from api.files.shape import said
 from cluster.records.container_options import NO_OPTIONS, ContainerOptions
 from journal.util.lazy import dataclass
 
+Constraints = set[str]
+"""Expressions of the query language, all of which a task's machine must satisfy."""
+NEEDS_CONTAINER = "not supported: it needs a container, and the service runs as a process"
+
 
 def container_name(service: str) -> str:
     """ECS allows no dot. The service's name in its networks keeps it."""
@@ -27,6 +31,7 @@ class Draft:
     """Fields of the task definition."""
     volumes: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Of the task definition, by name."""
+    constraints: Constraints = field(default_factory=Constraints)
     before: tuple[str, ...] = ()
     https: str | None = None
 
@@ -42,8 +47,8 @@ class Draft:
         """Set the options that have a value, for the key of a section."""
         given = {name: value for name, value in options.items() if value}
         if given and self.is_process:
-            where.note(key, "ignored: it needs a container, and the service runs as a process")
-        elif given:
+            raise where.refuse(key, NEEDS_CONTAINER)
+        if given:
             self.options = replace(self.options, **given)
             if problem := self.options.problem():
                 raise where.refuse(key, problem)

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from api.compose.translate import placement
 from api.compose.translate.container import rely_on_health
 from api.compose.translate.draft import Draft, Drafts
 from api.compose.translate.section import Section
@@ -60,8 +61,11 @@ def restart_of(draft: Draft) -> Restart | None:
         )
     if condition in ("any", "always", "unless-stopped"):
         if attempts:
-            policy.note("max_attempts", "ignored without the condition on-failure: it is always restarted")
+            raise policy.refuse("max_attempts", "it needs the condition on-failure")
         return None
+    if draft.is_global and (policy or given.text("restart")):
+        where, key = (draft.deploy, "restart_policy") if policy else (given, "restart")
+        raise where.refuse(key, "not supported: a global service is always restarted")
     if draft.is_global:
         draft.deploy.note("mode", "a global service is always restarted")
         return None
@@ -76,7 +80,9 @@ def service_of(draft: Draft, name: str) -> dict[str, Any]:
     """
     service: dict[str, Any] = {"serviceName": name, "taskDefinition": name}
     replicas, update = draft.replicas, draft.deploy.part("update_config")
-    draft.deploy.part("placement")
+    service |= placement.of_service(draft)
+    if draft.deploy.text("mode") == "global-job":
+        raise draft.deploy.refuse("mode", "global-job is not supported: a global service is always restarted")
     if draft.is_global:
         service["schedulingStrategy"] = "DAEMON"
     elif replicas is not None:
@@ -97,6 +103,11 @@ def service_of(draft: Draft, name: str) -> dict[str, Any]:
             configuration = {"maximumPercent": most, "minimumHealthyPercent": 100}
     if (action := update.choice("failure_action", ("continue", "pause", "rollback"))) not in ("", "continue"):
         configuration["deploymentCircuitBreaker"] = {"enable": True, "rollback": action == "rollback"}
+        for key in ("monitor", "max_failure_ratio"):
+            if update.get(key):
+                raise update.refuse(
+                    key, "not supported: the circuit breaker decides when an update has failed"
+                )
     return {**service, "deploymentConfiguration": configuration}
 
 

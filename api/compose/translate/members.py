@@ -8,10 +8,11 @@ from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
 from api.compose.project import GRACE, GRACE_S, Member, ProjectSpec
-from api.compose.translate import container, network, resources, volumes
+from api.compose.translate import container, network, placement, resources, volumes
 from api.compose.translate.draft import Draft, Drafts, container_name
+from api.compose.translate.grants import Grants, ReadSecret, no_files
 from api.compose.translate.lifecycle import Need, needs_of, restart_of, service_of
-from api.compose.translate.reliance import refuse_needed_names, refuse_used_addresses
+from api.compose.translate.reliance import refuse_needed_names
 from api.compose.translate.section import Section, listed
 from api.files.shape import Unfit
 from cluster.codec import RecordInvalid
@@ -34,7 +35,9 @@ class Translated:
     """What does not hold as in Compose, each with its place and its effect."""
 
 
-def translate(model: Mapping[str, Any], processes: bool = False) -> Translated:
+def translate(
+    model: Mapping[str, Any], processes: bool = False, read_secret: ReadSecret = no_files
+) -> Translated:
     """Return what the cluster is to run for a model, as `docker compose config` prints it. Raises ``Unfit``.
 
     ``processes``: the commands run without their images, and in no network.
@@ -45,11 +48,12 @@ def translate(model: Mapping[str, Any], processes: bool = False) -> Translated:
         raise top.refuse("name", "missing")
     drafts = _drafts(top, project, processes)
     for draft in drafts.values():
-        for describe in (container.describe, resources.describe, network.describe):
+        for describe in (container.describe, resources.describe, network.describe, placement.describe):
             describe(draft)
     network.name_all(drafts, top, project)
     network.note_shared_ports(drafts)
-    volumes.Volumes(drafts, top, project).mount_all()
+    grants = Grants(top, read_secret)
+    volumes.Volumes(drafts, top, project, grants).mount_all()
     needs = {name: list(needs_of(draft, drafts)) for name, draft in drafts.items()}
     hosts = {name: network.host_of(draft, drafts).name for name, draft in drafts.items()}
     members = [
@@ -58,7 +62,6 @@ def translate(model: Mapping[str, Any], processes: bool = False) -> Translated:
         if hosts[name] == name
     ]
     top.account()
-    refuse_used_addresses(model)
     refuse_needed_names(drafts)
     silent = [
         name for name, it in drafts.items() if it.container.get("memoryReservation") == resources.MEMORY_MIB
@@ -67,7 +70,8 @@ def translate(model: Mapping[str, Any], processes: bool = False) -> Translated:
         notes.append(f"{resources.MEMORY_MIB} MiB of memory are reserved for {listed(silent)}")
     if processes and len(drafts) > 1:
         notes.append("the services run as processes, so they do not find each other by name")
-    return Translated(ProjectSpec(name=project, members=_ordered(members)), tuple(map(printable, notes)))
+    spec = ProjectSpec(name=project, members=_ordered(members), secrets=grants.secrets)
+    return Translated(spec, tuple(map(printable, notes)))
 
 
 def _drafts(top: Section, project: str, processes: bool) -> Drafts:
@@ -111,6 +115,10 @@ def _member(
     definition = {"family": name, "containerDefinitions": [*map(_container, group)], **main.of_task}
     if main.volumes:
         definition["volumes"] = list(main.volumes.values())
+    if constraints := sorted({expression for draft in group for expression in draft.constraints}):
+        definition["placementConstraints"] = [
+            {"type": "memberOf", "expression": each} for each in constraints
+        ]
     try:
         TaskDefinition.from_map({**definition, "revision": 1})
     except RecordInvalid as error:
@@ -127,7 +135,7 @@ def _member(
         before=main.before,
         https=" ".join(draft.https for draft in group if draft.https) or None,
         restarts_with=tuple(sorted(restarts_with)),
-        pulls=any(draft.given.text("pull_policy") == "always" for draft in group) or None,
+        pulls=any(map(container.pulls_always, group)) or None,
     )
 
 
@@ -149,6 +157,8 @@ def _join(guest: Draft, main: Draft, needs: Mapping[str, list[Need]]) -> None:
     for key in ("hostname", "dns", "dns_search", "dns_opt", "extra_hosts"):
         if given.get(key):
             raise given.refuse(key, f"set it in {main.name}, whose network it has")
+    if placement.of_service(guest) not in ({}, placement.of_service(main)):
+        raise guest.deploy.refuse("placement", f"set it in {main.name}, in whose task it runs")
     service_of(guest, "")  # checks its settings, for which those of ``main`` stand
     awaited = {it.condition for each in needs.values() for it in each if it.other == guest.name}
     is_essential = restart_of(guest) is None or Condition.HEALTHY in awaited

@@ -6,7 +6,7 @@ import re
 from collections.abc import Set
 from dataclasses import replace
 
-from api.compose.translate.draft import Draft, Drafts
+from api.compose.translate.draft import NEEDS_CONTAINER, Draft, Drafts
 from api.compose.translate.section import Section
 from api.files.shape import said
 from cluster.records.container_options import port_key
@@ -84,7 +84,7 @@ def _ports(draft: Draft) -> None:
     if not draft.is_process:
         draft.set_option(draft.given, "ports", host_addresses=bound)
     elif any(address not in _EVERYWHERE for each in bound.values() for address in each):
-        draft.given.note("ports", "host addresses are ignored: a process listens where it chooses")
+        raise draft.given.refuse("ports", f"a host address is {NEEDS_CONTAINER}")
 
 
 def note_shared_ports(drafts: Drafts) -> None:
@@ -127,7 +127,7 @@ def name_all(drafts: Drafts, model: Section, project: str) -> None:
             draft.container.setdefault("dockerLabels", {})[NETWORKS_LABEL] = label
             _cut_off(draft, names[draft.name].keys(), internal)
         elif names[draft.name].keys() & internal:
-            draft.given.note("networks", "internal is ignored: a process is in its machine's network")
+            raise draft.given.refuse("networks", f"an internal network is {NEEDS_CONTAINER}")
 
 
 def _cut_off(draft: Draft, networks: Set[str], internal: Set[str]) -> None:
@@ -162,8 +162,10 @@ def _names(draft: Draft, model: Section, project: str, internal: set[str]) -> di
                 network.note("", f"it has the Synod tasks that join {name}, and no other containers")
             if network.flag("internal"):
                 internal.add(name)
-            if network.text("driver") not in ("", "bridge", "overlay"):
-                network.note("driver", "ignored: its containers are reached at their published ports only")
+            network.choice("driver", ("bridge", "overlay"))
+            network.part("ipam").choice("driver", ("default",))
+            if network.flag("enable_ipv4") is False:
+                raise network.refuse("enable_ipv4", "not supported: networks have IPv4 addresses only")
         found[name] = [*own, *(_checked(it, options, "aliases") for it in options.texts("aliases"))]
     return found
 

@@ -1,13 +1,8 @@
-"""Detects a file's implicit reliance on fixed addresses, container names, or one Docker engine. PURE."""
+"""Detects a file's implicit reliance on container names, or on one Docker engine. PURE."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Mapping
-from typing import Any
-
 from api.compose.translate.draft import Draft, Drafts
-from api.files.shape import Unfit
 from cluster.syntax.networks import TRAEFIK_NETWORK
 
 _ROUTED_LABELS, _ROUTED_VARIABLE = ("traefik.", "caddy"), "VIRTUAL_HOST"
@@ -15,28 +10,6 @@ _ROUTED_LABELS, _ROUTED_VARIABLE = ("traefik.", "caddy"), "VIRTUAL_HOST"
 _TRAEFIK_DEFAULT = "--providers.docker.network="
 _FIND_THEMSELVES = ("nextcloud-aio-mastercontainer",)
 """Programs that ask the engine for a container of this name, and exit if there is none."""
-
-
-def refuse_used_addresses(model: Mapping[str, Any]) -> None:
-    """Raise ``Unfit`` if a service names a fixed address or a subnet of the file: none will have it."""
-    services = model.get("services") or {}
-    fixed = {
-        text: place
-        for name, service in services.items()
-        for place, text in _texts(service.get("networks"), f"services.{name}.networks")
-        if place.endswith("_address") and not place.endswith("mac_address")
-    }
-    ranges = _texts(model.get("networks"), "networks")
-    fixed |= {text: place for place, text in ranges if place.endswith((".subnet", ".gateway", ".ip_range"))}
-    for name, service in services.items() if fixed else ():
-        others = {key: value for key, value in service.items() if key != "networks"}
-        for place, text in _texts(others, f"services.{name}"):
-            for address in (it for it in fixed if it and it in text):
-                if re.search(rf"(?<![\w.]){re.escape(address)}(?!\w|\.\d)", text):
-                    raise Unfit(
-                        f"{fixed[address]}: not supported, and {place} relies on {address}: addresses are"
-                        " assigned when a task starts, so use the service's name"
-                    )
 
 
 def refuse_needed_names(drafts: Drafts) -> None:
@@ -47,17 +20,6 @@ def refuse_needed_names(drafts: Drafts) -> None:
                 f"this program looks for {name} at the engine, which would call it synod-TASK-SERVICE;"
                 " run it with Docker Compose",
             )
-
-
-def _texts(value: Any, place: str) -> Iterator[tuple[str, str]]:
-    if isinstance(value, str):
-        yield place, value
-    elif isinstance(value, Mapping):
-        for key, inner in value.items():
-            yield from _texts(inner, f"{place}.{key}")
-    elif isinstance(value, list):
-        for inner in value:
-            yield from _texts(inner, place)
 
 
 def behind_proxy(drafts: Drafts) -> set[str]:

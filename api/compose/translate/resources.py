@@ -107,9 +107,10 @@ def _gpu_count(given: Section) -> int:
     """Return how many GPUs are asked for; -1: all."""
     given.choice("driver", ("nvidia",))
     if set(given.texts("capabilities")) - {"gpu", "compute", "utility"}:
-        given.note("capabilities", "ignored: the image's NVIDIA_DRIVER_CAPABILITIES applies")
+        raise given.refuse(
+            "capabilities", "expected gpu; list others in the variable NVIDIA_DRIVER_CAPABILITIES"
+        )
     count = None if given.text("count") == "all" else given.integer("count", -1)
     if ids := given.texts("device_ids"):
-        given.note("device_ids", f"the container gets any {len(ids)} of the free GPUs")
-        return len(ids)
+        raise given.refuse("device_ids", f"not supported: the agent picks free GPUs; use `count: {len(ids)}`")
     return -1 if count is None else count

@@ -1,4 +1,4 @@
-"""A service's volumes, bind mounts, tmpfs, secrets and configs. PURE.
+"""A service's volumes, bind mounts and tmpfs. PURE.
 
 The names and labels of volumes are how their data is found again: they must never change.
 """
@@ -11,11 +11,11 @@ from dataclasses import replace
 from typing import Any
 
 from api.compose.translate.draft import Draft, Drafts
+from api.compose.translate.grants import Grants
 from api.compose.translate.network import host_of
 from api.compose.translate.reliance import behind_proxy
 from api.compose.translate.section import Section, listed, mib
 from api.files.shape import said
-from cluster.records.container_options import File
 from cluster.records.definitions import EXCLUSIVE, NO, PINNED, YES
 from cluster.records.pins import (
     COMPOSE_PROJECT,
@@ -33,7 +33,7 @@ TMPFS_MIB = 64
 INHERITED_MAX = 2000
 """Mounts that a project's ``volumes_from`` stand for: along a chain, each service has all before it."""
 NOT_COPIED = "host paths are not copied; a machine that lacks one mounts an empty directory"
-_FILES = {"secrets": "/run/secrets", "configs": "/"}
+_NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre")
 _DATABASES = {
     "postgres": "/var/lib/postgresql",
     "mysql": "/var/lib/mysql",
@@ -55,6 +55,7 @@ class _Mount:
     options: tuple[str, ...] = ()
     is_unpinned: bool = False
     """The file says that every machine reaches its data."""
+    must_exist: bool = False
 
     @property
     def configuration(self) -> dict[str, Any]:
@@ -81,8 +82,8 @@ class _Mount:
 class Volumes:
     """Those of one project."""
 
-    def __init__(self, drafts: Drafts, model: Section, project: str) -> None:
-        self._drafts, self._model, self._project = drafts, model, project
+    def __init__(self, drafts: Drafts, model: Section, project: str, grants: Grants) -> None:
+        self._drafts, self._model, self._project, self._grants = drafts, model, project, grants
         self._lenders = {
             it.partition(":")[0] for d in drafts.values() for it in d.given.texts("volumes_from")
         }
@@ -92,10 +93,17 @@ class Volumes:
     def mount_all(self) -> None:
         for draft in self._drafts.values():
             _tmpfs(draft)
-            mounts = [*self._of(draft).values(), *self._files(draft)]
+            files = self._grants.give(draft)
+            mounts = [
+                *self._of(draft).values(),
+                *(_Mount(_bind(it.path, it.grant), it.target, read_only=True) for it in files),
+            ]
             draft.set(mountPoints=[_point(draft, mount) for mount in mounts])
             options = {mount.target: mount.options for mount in mounts if mount.options}
-            draft.set_option(draft.given, "volumes", mount_options=options)
+            existing = tuple(mount.target for mount in mounts if mount.must_exist)
+            if not draft.is_process:  # for which nothing is relabelled or copied
+                draft.set_option(draft.given, "volumes", mount_options=options)
+            draft.set_option(draft.given, "volumes", existing_mounts=existing)
             path = _DATABASES.get(re.split("[:@]", draft.container["image"].rpartition("/")[2])[0])
             is_kept = draft.is_process or host_of(draft, self._drafts).is_single
             if path and not is_kept and not any(_overlap(path, it.target) for it in mounts):
@@ -117,8 +125,12 @@ class Volumes:
             if name == "container" and how not in ("", "ro", "rw"):
                 raise given.refuse("volumes_from", f"{said(line)}: only a service's volumes can be mounted")
             other = self._drafts.named_by(given, "volumes_from", name)
+            if not (lent := self._of(other, (*asking, draft.name))):
+                raise given.refuse(
+                    "volumes_from", f"an image's VOLUME is not shared: list it in {name}'s volumes"
+                )
             given.note("volumes_from", f"it gets the volumes that {name} lists, but no VOLUME of its image")
-            for target, mount in self._of(other, (*asking, draft.name)).items():
+            for target, mount in lent.items():
                 self._inherited += 1
                 if self._inherited > INHERITED_MAX:
                     raise given.refuse(
@@ -137,8 +149,10 @@ class Volumes:
         source, target, bind = given.text("source"), _target(given), given.part("bind")
         options = [bind.text("selinux"), bind.text("propagation")]
         options.append("nocopy" if given.part("volume").flag("nocopy") else "")
-        if bind.flag("create_host_path") is False:
-            bind.note("create_host_path", "ignored: a missing path is created as a directory")
+        bind.choice("recursive", ("enabled",))
+        must_exist = bind.flag("create_host_path") is False and given.text("type") == "bind"
+        if must_exist and bind.text("selinux"):
+            raise bind.refuse("selinux", "Docker cannot combine it with `create_host_path: false`")
         if given.text("type") == "bind":
             volume = _bind(source, given)
         else:
@@ -147,9 +161,8 @@ class Volumes:
         is_unpinned = (
             is_named and self._model.entry("volumes", source, given).settings("labels").get(PINNED) == NO
         )
-        return _Mount(
-            volume, target, bool(given.flag("read_only")), tuple(filter(None, options)), is_unpinned
-        )
+        read_only = bool(given.flag("read_only"))
+        return _Mount(volume, target, read_only, tuple(filter(None, options)), is_unpinned, must_exist)
 
     def _named(self, name: str, user: Section) -> dict[str, Any]:
         """Return a volume that outlives its tasks, under the name that Compose gives it."""
@@ -163,12 +176,17 @@ class Volumes:
         labels = given.settings("labels")
         if PINNED not in labels:
             why = ""
-            if driver not in ("", "local") or options:
-                why = "it has a driver or options, so its data is assumed to be reachable from every machine"
+            kind = options.get("type") if driver in ("", "local") else None
+            if kind in _NETWORK_FILE_SYSTEMS:
+                why = f"its type {kind} is reachable from every machine"
+            elif kind == "tmpfs":
+                why = "a tmpfs keeps no data"
             elif any(self._mounts_globally(draft, name) for draft in self._drafts.values()):
                 why = "a global service mounts it, so each machine has its own"
-            if why and not _device(options):
+            if why:
                 given.note("", f"not pinned to one machine: {why}")
+            elif driver not in ("", "local") or options:
+                given.note("", f"pinned to one machine; if all reach its data, label it {PINNED}=false")
             labels[PINNED] = NO if why else YES
         configuration["labels"] = {**labels, COMPOSE_PROJECT: self._project, COMPOSE_VOLUME: name}
         full = given.text("name") or (name if external else f"{self._project}_{name}")
@@ -198,7 +216,7 @@ class Volumes:
 
     def _pin_host_paths(self) -> None:
         """Services whose data is in a machine's path get an empty pinned volume: those that share a path
-        which one of them writes, and one that writes there alone. Elsewhere it would start on an empty one.
+        which one of them writes, and all that write there. Elsewhere it would start on an empty one.
 
         Nothing mounts the volume, but all that have it run at its home.
         """
@@ -211,7 +229,7 @@ class Volumes:
                     users.setdefault(_as_folder(path), set()).add(draft.name)
                     if not mount.read_only:
                         written.add(_as_folder(path))
-                    if draft.is_single and mount.writes_data:
+                    if mount.writes_data:
                         kept.add(draft.name)
         sharers = {path: set(names) for path, names in users.items()}
         around: list[str] = []
@@ -252,7 +270,7 @@ class Volumes:
         """Have services that are linked by pinned volumes each list all of those, mounted or not.
 
         Then whichever is placed first gives all one home. Otherwise two could get different homes, and a
-        service that mounts both could run nowhere.
+        service that mounts both could run nowhere. For the same reason they share their constraints.
         """
         groups: list[tuple[set[str], dict[str, dict[str, Any]]]] = []
         for draft in self._drafts.values():
@@ -263,60 +281,20 @@ class Volumes:
                 hosts, pinned = hosts | group[0], group[1] | pinned
             groups.append((hosts, pinned))
         for hosts, pinned in groups:
+            together = [it for it in self._drafts.values() if host_of(it, self._drafts).name in hosts]
+            constraints = {expression for draft in together for expression in draft.constraints}
+            for host in hosts:
+                self._drafts[host].constraints |= constraints
             for name, volume in sorted(pinned.items()):
                 # An anonymous volume must be created by its own service, which may have data to fill it with.
                 if _labels(volume)[PINNED] == YES and REPLACES not in _labels(volume):
                     for host in hosts:
                         self._drafts[host].volumes.setdefault(name, volume)
 
-    def _files(self, draft: Draft) -> list[_Mount]:
-        """Return the mounts of secrets and configs that are files. The others are copied in."""
-        mounts = []
-        for kind, folder in _FILES.items():
-            for each in draft.given.parts(kind):
-                source = self._model.entry(kind, each.text("source"), each)
-                target = posixpath.normpath(
-                    posixpath.join(folder, each.text("target") or each.text("source"))
-                )
-                uid, gid, mode = each.integer("uid"), each.integer("gid"), each.mode("mode")
-                path, variable, content = (
-                    source.text("file"),
-                    source.text("environment"),
-                    source.get("content"),
-                )
-                secret = (source.text("name") or each.text("source")) if source.flag("external") else ""
-                if path and not secret:
-                    mounts.append(_Mount(_bind(path, each), target, read_only=True))
-                    if (uid, gid, mode) != (None, None, None):
-                        each.note("", "uid, gid and mode are ignored, as in Compose: the file keeps its own")
-                    continue
-                if content is None and not secret:
-                    source.account()
-                    raise source.refuse(
-                        "", f"the variable {variable} is not set" if variable else "it is empty"
-                    )
-                if draft.given.flag("read_only"):
-                    raise each.refuse("", "only a file can be given to a service that is read_only")
-                if kind == "secrets" and not secret:
-                    source.note(
-                        "", "its value is stored in the task definition; with `external: true` it is not"
-                    )
-                file = File(path=target, content=secret or source.text("content"), uid=uid or 0, gid=gid or 0)
-                file = file if mode is None else replace(file, mode=mode)
-                if problem := file.problem():
-                    raise each.refuse("", problem)
-                if not secret:
-                    draft.set_option(each, "", files=(*draft.options.files, file))
-                elif draft.is_process:
-                    raise each.refuse("", "a process cannot be given an external secret as a file")
-                else:
-                    draft.set_option(each, "", secret_files=(*draft.options.secret_files, file))
-        return mounts
-
 
 def _device(options: dict[str, str]) -> str:
     """Return the machine's path that a volume's ``driver_opts`` bind; "" if none."""
-    return options.get("device", "") if "bind" in options.get("o", "").split(",") else ""
+    return options.get("device", "") if {"bind", "rbind"} & {*options.get("o", "").split(",")} else ""
 
 
 def _labels(volume: dict[str, Any]) -> dict[str, str]:

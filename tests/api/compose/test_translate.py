@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 from itertools import pairwise
 from typing import Any
 
@@ -14,13 +15,16 @@ from api.aws import model, shapes
 from api.compose.load import File, Source, load, schema
 from api.compose.project import Member, ProjectSpec
 from api.compose.translate import Translated, translate
+from api.compose.translate.grants import SecretFile
 from api.files.shape import Unfit
 from cluster.containers.confinement import tenant_refusal
 from cluster.containers.runtimes import needs_container
 from cluster.containers.sandbox import refusal
-from cluster.fit.demands import OPTIONS, demands_of
-from cluster.records import ContainerDefinition, TaskDefinition
-from cluster.records.container_options import CheckTimes, ContainerOptions
+from cluster.fit.demands import COMPOSE_OPTIONS, OPTIONS, demands_of, escape_from_groups
+from cluster.keys import ec2_id_of
+from cluster.query import InstanceFacts, compiled
+from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition
+from cluster.records.container_options import CheckTimes, ContainerOptions, HookCommand
 from cluster.records.container_options import File as Copied
 from cluster.records.pins import pinned_volumes
 from cluster.records.services import Condition, Dependency, Restart
@@ -35,8 +39,15 @@ def model_of(top: str = "", **services: str) -> dict[str, Any]:
     return load([File("compose.yaml", text.encode())], Source("/srv/shop", {"KEY": "s3cret"})).model
 
 
+def read_secret(path: str) -> SecretFile:
+    if path.endswith("missing"):
+        raise ValueError("it is missing")
+    data = b"\xff\0key" * (20_000 if path.endswith("large") else 1)
+    return SecretFile(data, 0o640 if path.endswith("private") else 0o664, uid=70, gid=71)
+
+
 def made(top: str = "", processes: bool = False, **services: str) -> Translated:
-    found = translate(model_of(top, **services), processes)
+    found = translate(model_of(top, **services), processes, read_secret)
     assert ProjectSpec.from_map(found.spec.to_map()).to_map() == found.spec.to_map()
     operations = model.load("ecs").operations
     for each in found.spec.members:
@@ -153,8 +164,8 @@ def test_a_service_with_only_internal_networks_publishes_nothing():
     ]
     assert web.port_mappings and not db.port_mappings and not db.options.host_addresses
     assert any(note.startswith("services.db.ports: ignored, as in Compose") for note in found.notes)
-    notes = made(top, processes=True, web="networks: [back], command: [ls]").notes
-    assert any("internal is ignored" in note for note in notes)
+    with pytest.raises(Unfit, match="an internal network is not supported"):
+        made(top, processes=True, web="networks: [back], command: [ls]")
 
 
 def test_a_service_with_the_network_of_another_joins_its_task():
@@ -227,7 +238,23 @@ def test_services_that_share_data_share_a_pinned_volume(web: str, other: str, to
             {"health": CheckTimes(interval_ms=500, retries=50)},
         ),
         ("healthcheck: {interval: 1m}", {"health": CheckTimes(interval_ms=60_000)}),
-        ("secrets: [key]", {"files": (Copied(path="/run/secrets/key", content="s3cret"),)}),
+        (
+            "secrets: [key]",
+            {"secret_files": (Copied(path="/run/secrets/key", content="project-secret:key"),)},
+        ),
+        ("post_start: [{command: a b}]", {"post_start": (HookCommand(command=("a", "b")),)}),
+        (
+            "pre_stop: [{command: [a], user: root, working_dir: /w, environment: [A=1]}]",
+            {
+                "pre_stop": (
+                    HookCommand(command=("a",), user="root", working_directory="/w", environment=("A=1",)),
+                )
+            },
+        ),
+        (
+            "volumes: [{type: bind, source: /a, target: /b, bind: {create_host_path: false}}]",
+            {"existing_mounts": ("/b",)},
+        ),
         (
             "configs: [{source: text, target: /etc/a, uid: '7', mode: 0440}]",
             {"files": (Copied(path="/etc/a", content="$1", uid=7, mode=0o440),)},
@@ -241,9 +268,117 @@ def test_what_ecs_has_no_field_for_is_an_option(keys: str, options: dict[str, An
     assert definition(found).claim().cpu == 0
     assert OPTIONS in demands_of(definition(found))
     assert refusal(definition(found))
-    as_process = made(top, processes=True, web=keys)
-    assert not container(as_process).docker_labels
-    assert keys.startswith("entrypoint") or any(it.startswith("services.web") for it in as_process.notes)
+    is_new = options.keys() & {"post_start", "pre_stop", "existing_mounts"}
+    assert (COMPOSE_OPTIONS in demands_of(definition(found))) is bool(is_new)
+    if options.keys() & {"no_entrypoint", "log_driver", "mount_options", "health"}:
+        assert not container(made(top, processes=True, web=keys)).docker_labels
+    else:
+        with pytest.raises(Unfit, match=r"services\.web.*needs a container"):
+            made(top, processes=True, web=keys)
+
+
+def test_the_values_of_secrets_travel_beside_the_definitions():
+    found = made(
+        "secrets: {key: {environment: KEY}, open: {file: open}, own: {file: private}}",
+        web="read_only: true, secrets: [open, own, {source: own, target: /k, uid: '1', mode: 0400}]",
+        db="secrets: [key]",
+    )
+    assert found.spec.secrets == {"key": "czNjcmV0", "open": "/wBrZXk=", "own": "/wBrZXk="}
+    assert found.spec.features == ["secrets"]
+    shown = f"{[each.to_map() for each in found.spec.members]} {found}"
+    assert not any(value in shown for value in ("s3cret", *found.spec.secrets.values()))
+    assert [(it.path, it.mode, it.uid, it.gid) for it in container(found).options.secret_files] == [
+        ("/run/secrets/open", 0o444, 0, 0),
+        ("/run/secrets/own", 0o640, 70, 71),
+        ("/k", 0o400, 1, 71),
+    ]
+    assert not definition(found).volumes, "or the file would be sent to the agents, unencrypted"
+    assert COMPOSE_OPTIONS in demands_of(definition(found))
+
+
+@pytest.mark.parametrize(
+    ("file", "error"), [("missing", "it is missing; store it"), ("large", "at most 64 KiB")]
+)
+def test_a_file_that_cannot_be_a_secret_is_refused(file: str, error: str):
+    with pytest.raises(Unfit, match=rf"secrets\.key.*{error}"):
+        made(f"secrets: {{key: {{file: {file}}}}}", web="secrets: [key]")
+
+
+def test_a_privileged_hook_counts_as_a_privileged_container():
+    hooked = definition(made(web="pre_stop: [{command: a, privileged: true}]"))
+    assert "privileged" in tenant_refusal(hooked, "shop")
+    assert "privileged" in escape_from_groups(replace(hooked, network_mode=NetworkMode.AWSVPC))
+    assert tenant_refusal(definition(made(web="post_start: [{command: a, user: root}]")), "shop") is None
+
+
+@pytest.mark.parametrize(
+    ("constraint", "machines"),
+    [
+        ("node.labels.disk == encrypted", "a"),
+        ("node.labels.disk==ENCRYPTED", "a"),
+        ("node.labels.disk != encrypted", "bc"),
+        ("node.labels.disk != Plain", "ac"),
+        ("node.hostname == db.example", "a"),
+        ("node.hostname != db.example", "bc"),
+        ("node.id == b", "b"),
+        ("node.id != b", "ac"),
+        ("node.platform.os == linux", "ab"),
+        ("node.platform.arch == aarch64", "b"),
+        ("node.platform.arch != amd64", "bc"),
+    ],
+)
+def test_constraints_choose_machines_as_in_swarm(constraint: str, machines: str):
+    linux = {"ecs.os-type": "linux"}
+    attributes = {
+        "a": linux | {"disk": "Encrypted", "synod.host": "db.example", "ecs.cpu-architecture": "x86_64"},
+        "b": linux | {"disk": "plain", "synod.host": "db-example", "ecs.cpu-architecture": "arm64"},
+        "c": {},
+    }
+    found = made(web=f"deploy: {{placement: {{constraints: ['{constraint}']}}}}")
+    [query] = (compiled(each.expression) for each in definition(found).placement_constraints)
+    facts = {
+        name: InstanceFacts(attributes=own, ec2_instance_id=ec2_id_of(name))
+        for name, own in attributes.items()
+    }
+    assert "".join(name for name in facts if query.matches(facts[name])) == machines
+
+
+def test_services_that_must_share_a_machine_share_their_constraints():
+    on = "deploy: {placement: {constraints: [node.labels.%s == 1]}}"
+    found = made(
+        "volumes: {data: }",
+        db=f"volumes: ['data:/a'], {on % 'a'}",
+        web="volumes: ['data:/a:ro']",
+        side=f"network_mode: 'service:web', {on % 'b'}",
+        apart="",
+    )
+    counts = {it.name: len(definition(found, it.name).placement_constraints) for it in found.spec.members}
+    assert counts == {"db": 2, "web": 2, "apart": 0}
+
+
+def test_preferences_spread_and_one_replica_a_node_is_a_constraint():
+    keys = "placement: {preferences: [{spread: node.labels.rack}], max_replicas_per_node: 1}"
+    service = member(made(web=f"deploy: {{{keys}}}")).service
+    assert [it["field"] for it in service["placementStrategy"]] == ["attribute:rack", "instanceId"]
+    assert service["placementConstraints"] == [{"type": "distinctInstance"}]
+    assert "placementStrategy" not in member(made(web=f"deploy: {{mode: global, {keys}}}")).service
+
+
+@pytest.mark.parametrize(
+    ("volume", "is_pinned"),
+    [
+        ("driver_opts: {type: ext4, device: /dev/sdb1}", True),
+        ("driver_opts: {type: none, o: bind, device: /x}", True),
+        ("driver_opts: {o: size=1G}", True),
+        ("driver: lvm", True),
+        ("driver: rclone, labels: {io.synod.pinned: 'false'}", False),
+        ("driver_opts: {type: nfs, o: addr=nas, device: ':/x'}", False),
+        ("driver_opts: {type: tmpfs, device: tmpfs}", False),
+    ],
+)
+def test_a_volume_is_pinned_unless_every_machine_is_known_to_reach_it(volume: str, is_pinned: bool):
+    found = made(f"volumes: {{data: {{{volume}}}}}", web="volumes: ['data:/a:ro'], scale: 2")
+    assert [it.name for it in pinned_volumes(definition(found))] == ["shop_data"] * is_pinned
 
 
 def test_volumes_that_one_service_needs_together_get_one_home():
@@ -313,6 +448,42 @@ def test_a_tenant_is_refused_options_that_reach_the_machine(keys: str):
         ("mem_limit: 512", "", "web.mem_limit: Docker needs at least 6M"),
         ("cpus: 0.001", "", "web.cpus: the CPU limit"),
         ("network_mode: 'service:db', scale: 2", "", "as many replicas"),
+        *(
+            (f"deploy: {{placement: {{{keys}}}}}", "", f"web.deploy.placement.*{error}")
+            for keys, error in [
+                ("constraints: [node.role == manager]", "node.role.* is not supported"),
+                ("constraints: [engine.labels.a == b]", "is not supported"),
+                ("constraints: [node.labels.a = b]", "expected KEY == VALUE"),
+                ("""constraints: ["node.labels.a == b' or c"]""", "expected KEY == VALUE"),
+                ("constraints: [node.id != 3f2a77b0]", "whole id"),
+                ("preferences: [{spread: node.role}]", "spread"),
+                ("max_replicas_per_node: 2", "only 1"),
+            ]
+        ),
+        ("network_mode: 'service:db', deploy: {placement: {max_replicas_per_node: 1}}", "", "set it in db"),
+        ("post_start: [{command: []}]", "", "post_start.*command"),
+        ("pre_stop: [{command: a, working_dir: b}]", "", "absolute working directory"),
+        ("volumes_from: [db]", "", "an image's VOLUME is not shared"),
+        ("deploy: {mode: global-job}", "", "global-job is not supported"),
+        ("deploy: {mode: global}, restart: 'no'", "", "web.restart: not supported"),
+        ("deploy: {restart_policy: {max_attempts: 3}}", "", "needs the condition on-failure"),
+        ("deploy: {update_config: {failure_action: rollback, monitor: 1m}}", "", "monitor: not supported"),
+        ("gpus: [{device_ids: ['1']}]", "", "device_ids: not supported"),
+        ("gpus: [{capabilities: [video]}]", "", "NVIDIA_DRIVER_CAPABILITIES"),
+        ("isolation: hyperv", "", "isolation: expected default"),
+        ("volumes: [{type: bind, source: /a, target: /a, bind: {recursive: readonly}}]", "", "recursive"),
+        ("networks: {default: {ipv4_address: 10.5.0.2}}", "", "ipv4_address: not supported"),
+        *(
+            (f"{key}: {value}", "", f"web.{key}: not supported")
+            for key, value in {
+                "blkio_config": "{weight: 10}",
+                "storage_opt": "{size: 1G}",
+                "cgroup_parent": "a",
+                "oom_kill_disable": "true",
+                "external_links": "[a]",
+                "mac_address": "'02:00:00:00:00:01'",
+            }.items()
+        ),
         (
             "container_name: nextcloud-aio-mastercontainer, volumes: ['/run/docker.sock:/run/docker.sock']",
             "",
@@ -325,14 +496,24 @@ def test_what_cannot_hold_is_refused(web: str, db: str, error: str):
         made(web=web, db=db)
 
 
-@pytest.mark.parametrize(("address", "is_refused"), [("10.5.0.2", True), ("10.5.0.20", False)])
-def test_a_fixed_address_is_refused_only_if_the_file_relies_on_it(address, is_refused):
-    with pytest.raises(Unfit, match=r"web\.environment.* relies on") if is_refused else nullcontext():
-        made(
-            "networks: {back: {}}",
-            web=f"environment: {{DB: 'pg://{address}:5432'}}",
-            db="networks: {back: {ipv4_address: 10.5.0.2}}",
-        )
+@pytest.mark.parametrize(
+    "keys",
+    [
+        "ipam: {config: [{subnet: 10.5.0.0/24}]}",
+        "ipam: {driver: other}",
+        "driver: macvlan",
+        "driver_opts: {encrypted: 'true'}",
+        "enable_ipv6: true",
+        "enable_ipv4: false",
+    ],
+)
+def test_a_network_that_would_be_another_is_refused(keys: str):
+    with pytest.raises(Unfit, match=rf"networks\.default\.{keys.partition(':')[0]}"):
+        made(f"networks: {{default: {{{keys}}}}}", web="")
+
+
+def test_a_pull_policy_with_an_interval_checks_at_every_apply():
+    assert member(made(web="pull_policy: daily")).pulls
 
 
 def test_a_proxy_stays_with_the_services_that_it_finds_at_its_engine():
@@ -346,10 +527,10 @@ def test_a_proxy_stays_with_the_services_that_it_finds_at_its_engine():
 
 
 def test_what_is_ignored_is_named_with_its_effect():
-    found = made("networks: {back: {enable_ipv6: true}}", web="networks: [back], post_start: [{command: ls}]")
+    found = made("networks: {back: {labels: [a=b]}}", web="networks: [back], cpu_count: 2")
     assert set(found.notes) == {
-        "networks.back.enable_ipv6: ignored: names resolve to IPv4 addresses only",
-        "services.web.post_start: ignored: the commands are not run",
+        "networks.back.labels: ignored: the network does not get them",
+        "services.web.cpu_count: ignored: it is for Windows containers",
         "256 MiB of memory are reserved for web",
     }
 
@@ -387,7 +568,7 @@ def test_every_key_that_is_loaded_is_known():
         inner[path[-1]] = "1"
         error = ""
         try:
-            translate(given)
+            translate(given, read_secret=read_secret)
         except Unfit as unfit:
             error = str(unfit)
         assert "unknown field" not in error, path
@@ -464,11 +645,11 @@ def test_a_service_stays_where_the_data_in_its_host_path_is():
         proxy="volumes: ['/var/run/docker.sock:/m']",
     )
     kept = {each.name for each in found.spec.members if pinned_volumes(definition(found, each.name))}
-    assert kept == {"db", "bound"}
-    paths, engine, stay, _memory = found.notes
+    assert kept == {"db", "bound", "many"}
+    _own, paths, engine, stay, _memory = found.notes
     assert paths.endswith("an empty directory: /srv/shop/conf, /srv/shop/data, /srv/shop/logs")
     assert engine.startswith("services.proxy.volumes: ") and "container_name" in engine
-    assert stay.endswith("shop_host-paths-e3b0c442: bound, db")
+    assert stay.endswith("shop_host-paths-e3b0c442: bound, db, many")
 
 
 def test_a_chain_of_volumes_from_is_counted():

@@ -335,13 +335,20 @@ def test_a_project_knows_what_the_second_release_called_it(files, given, former)
     assert (project.name, project.former_names) == ("new", former)
 
 
-def test_a_secret_whose_file_is_not_here_is_named(tmp_path):
-    (tmp_path / "here").touch()
-    text = "services: {a: {image: i, secrets: [x, y]}}\nsecrets: {x: {file: here}, y: {file: gone}}"
-    [project] = projects_in(_of(text, f"{tmp_path}/c.yaml").compose, Source(name="p"), processes=False)
-    assert [it for it in project.notes if "no file" in it] == [
-        f"FILE: secrets.y: there is no file {tmp_path}/gone on this machine"
-    ]
+def test_a_missing_file_is_named_for_a_config_and_refused_for_a_secret(tmp_path):
+    def project(kind, file):
+        text = f"services: {{a: {{image: i, {kind}: [x]}}}}\n{kind}: {{x: {{file: {file}}}}}"
+        return projects_in(_of(text, f"{tmp_path}/c.yaml").compose, Source(name="p"), processes=False)[0]
+
+    (tmp_path / "here").write_bytes(b"\xff")
+    assert project("secrets", "here").spec.secrets == {"x": "/w=="}
+    assert (
+        f"FILE: configs.x: there is no file {tmp_path}/gone on this machine"
+        in project("configs", "gone").notes
+    )
+    for file, why in {"gone": "cannot read .*gone", ".": "is not a regular file"}.items():
+        with pytest.raises(InputInvalid, match=rf"secrets\.x\.file: .*{why}"):
+            project("secrets", file)
 
 
 @pytest.mark.parametrize(

@@ -557,3 +557,38 @@ def test_a_command_runs_before_a_release_and_a_project_is_rolled_back(shop):
     shop.must("service", "update", "steps-app", "-e", "RELEASE=5", "--before", "sleep 600", "--detach")
     shop.must("service", "update", "steps-app", "-e", "RELEASE=6", "--detach")
     until(lambda: "runs first" in shop.must("service", "show", "steps-app").out)  # after its image
+
+
+def test_hooks_run_and_secrets_arrive(shop, monkeypatch):
+    def shell(script):
+        return {"command": ["sh", "-c", f"echo {script} >> /data/rows"]}
+
+    def rows():
+        return " ".join((shop.engine.folder / "data/volumes/hooked_data/_data/rows").read_text().split())
+
+    monkeypatch.setenv("WORD", "s3cret-word")
+    Path("key").write_bytes(b"\xff\0")
+    Path("key").chmod(0o644)
+    report = shell("$$(sleep 0.5; id -u) $$PWD $$A $$(od -An -tx1 key) $$(stat -c %a key)")
+    app = {
+        "user": "7",
+        "read_only": True,
+        "command": ["sh", "-c", "trap 'echo term >> /data/rows; exit' TERM; sleep 3600 & wait"],
+        "volumes": ["data:/data"],
+        "secrets": ["key"],
+        "post_start": [
+            {"command": "chown 7 /data", "user": "root"},
+            report | {"working_dir": "/run/secrets", "environment": {"A": "b"}},
+        ],
+        "pre_stop": [shell("stop")],
+    }
+    after = {"restart": "no", "volumes": ["data:/data"], "secrets": ["word"], "depends_on": ["app"]}
+    services = {"app": app, "after": after | shell("$$(cat /run/secrets/word)")}
+    secrets = {"key": {"file": "key"}, "word": {"environment": "WORD"}}
+    done = shop.applied("hooked", services, "--wait", volumes={"data": {}}, secrets=secrets)
+    assert done.code == 0 and "s3cret" not in str(done), done
+    until(lambda: "s3cret-word" in rows())
+    assert shop.must("secret", "get", "hooked/compose/default/word").out.strip() == "s3cret-word"
+    shop.must("project", "down")
+    assert rows() == "7 /run/secrets b ff 00 444 s3cret-word stop term"
+    assert "hooked" not in shop.must("secret", "list").out

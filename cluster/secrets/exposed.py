@@ -1,0 +1,38 @@
+"""Finds the Compose secrets that releases up to 1.1.0 stored in task definitions, unencrypted. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from cluster.deployments.projects import is_active, projects_of, services_of
+from cluster.records.container_options import File
+from cluster.state import ClusterState, ServiceView
+
+SECRETS_FOLDER = "/run/secrets"
+CHECK_EVERY_S = 10.0
+
+
+def is_exposed(file: File) -> bool:
+    """Say whether a file whose content is in its definition is a secret. Only its path tells."""
+    return file.path.startswith(f"{SECRETS_FOLDER}/")
+
+
+def exposed_in(state: ClusterState, views: Iterable[ServiceView]) -> list[str]:
+    """Return the active services whose task definition has the value of a secret."""
+    return [
+        view.name
+        for view in views
+        if is_active(view) and (at := state.definition(view.service.task_definition))
+        if any(is_exposed(file) for each in at.record.container_definitions for file in each.options.files)
+    ]
+
+
+def unsafe_projects(state: ClusterState) -> Iterator[str]:
+    """Yield a sentence for ``synod status`` about each project with such a service."""
+    for cluster in sorted(state.clusters):
+        for project in sorted(projects_of(state, cluster)):
+            if exposed_in(state, services_of(state, cluster, project)):
+                yield (
+                    f"project {project} of cluster {cluster} has unencrypted secrets in its task definitions:"
+                    " apply it again, with new values"
+                )
