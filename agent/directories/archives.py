@@ -9,12 +9,15 @@ import os
 import tarfile
 import tempfile
 import zlib
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum
+from functools import partial
+from itertools import chain, count
 from pathlib import Path
-from typing import IO
+from typing import IO, NamedTuple
 
+from agent.directories.model import WRITTEN
 from agent.host.tars import TarReader
 from agent.host.trees import remove
 from agent.store.manifest import ENTRIES_MAX, PATH_BYTES_MAX, stays_inside
@@ -95,30 +98,46 @@ def link_within(directory: Path, aliases: Sequence[str], path: str, target: str)
     return os.path.relpath(target, parent) if f"{target}/".startswith(f"{top}/") else None
 
 
+class Tree(NamedTuple):
+    """A directory to pack."""
+
+    directory: Path
+    aliases: Sequence[str] = ()
+    """As for ``link_within``."""
+    only: set[str] | None = None
+    """As for ``write_tar``."""
+
+
 def pack(
-    directory: Path,
-    file: IO[bytes],
-    bytes_max: int,
-    tick: Callable[[], None],
-    aliases: Sequence[str] = (),
-    only: Container[str] | None = None,
+    directory: Path, file: IO[bytes], bytes_max: int, tick: Callable[[], None], aliases: Sequence[str] = ()
 ) -> int:
-    """Write a directory's archive to an empty file; return its size. Raises ``Invalid`` and ``OSError``.
+    """Write a directory's archive to an empty file; return its size. Raises ``Invalid`` and ``OSError``."""
+    return pack_trees([Tree(directory, aliases)], file, bytes_max, tick)
 
-    ``aliases``: as for ``link_within``. ``only``: as for ``write_tar``.
-    """
-    rules = _Rules(bytes_max, tick)
 
-    def check(name: str, member: tarfile.TarInfo | None) -> None:
-        if member is not None and member.issym() and name != TOP:
-            path = name.removeprefix(f"{TOP}/")
-            member.linkname = link_within(directory, aliases, path, member.linkname) or member.linkname
-        rules.check(name, member)
+def pack_trees(trees: Sequence[Tree], file: IO[bytes], bytes_max: int, tick: Callable[[], None]) -> int:
+    """Do what ``pack`` does for the first tree, and put the others in it, as ``.written``, ``.written-2``…"""
+    rules, size = _Rules(bytes_max, tick), 0
+
+    def check(tree: Tree, top: str, name: str, member: tarfile.TarInfo | None) -> None:
+        packed_as = top + name.removeprefix(TOP)
         if member is not None:
-            member.mtime = int(member.mtime)  # a fraction takes two more blocks
+            if member.issym() and name != TOP:
+                inside = link_within(
+                    tree.directory, tree.aliases, name.removeprefix(f"{TOP}/"), member.linkname
+                )
+                member.linkname = inside or member.linkname
+            elif member.islnk():
+                member.linkname = top + member.linkname.removeprefix(TOP)
+            member.name, member.mtime = packed_as, int(member.mtime)  # a fraction takes two more blocks
+        rules.check(packed_as, member)
 
+    names = chain([WRITTEN], (f"{WRITTEN}-{number}" for number in count(2)))
+    free = (f"{TOP}/{name}" for name in names if not os.path.lexists(trees[0].directory / name))
     with _as_invalid("cannot be packed"):
-        size = write_tar(directory, file, check, only)
+        for tree, top in zip(trees, chain([TOP], free), strict=False):
+            start = file.seek(max(size - 2 * tarfile.BLOCKSIZE, 0))  # over the blocks that end an archive
+            size = start + write_tar(tree.directory, file, partial(check, tree, top), tree.only)
     file.truncate(size)  # tar's padding to 10 KiB would be most of a small output
     checksum = _checksum(file, size + CHECKSUM_BYTES, tick)
     return size + file.write(checksum.computed)

@@ -10,7 +10,7 @@ import errno
 import json
 import os
 import shutil
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field, replace
 from functools import partial
@@ -23,7 +23,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, may_have_succeeded, with_saved
 from agent.decide.disk import BYTES, claim_bytes
 from agent.decide.model import LocalTask
-from agent.directories.archives import MIB, Invalid, TooLarge, as_array, pack
+from agent.directories.archives import MIB, Invalid, TooLarge, Tree, as_array, pack_trees
 from agent.directories.copies import CopySender
 from agent.directories.fetcher import Fetcher, Lost
 from agent.directories.files import FileProvider
@@ -32,7 +32,7 @@ from agent.directories.running import RunningCheckpoints
 from agent.directories.shared import SharedStore
 from agent.directories.sources import JobGone, Sources
 from agent.directories.store import Full, LocalStore
-from agent.directories.written import not_kept, written_in, written_paths
+from agent.directories.written import listed, written_in, written_trees
 from agent.host.job_access import mark_due
 from agent.host.job_directories import (
     BOOT,
@@ -262,15 +262,14 @@ class DirectoryKeeper:
         saved, is_recorded = _read(home), True
         if saved is None:
             saved = _before_saving(local, status, home)
-            wanted = {Content.CHECKPOINT: has_run(status), Content.OUTPUT: may_have_succeeded(local, status)}
-            contents = [it for it in Content if wanted[it] and _has_entries(f"{home}/{it}")]
-            for content in contents:
-                saved = await self._save(local, content, home, saved)
-            if has_run(status):
-                has_failed = bool(saved.failure) or not wanted[Content.OUTPUT]
-                saved = await self._save_written(local, home, saved, has_failed=has_failed)
+            if has_run(status) and _has_entries(f"{home}/{CHECKPOINT}"):
+                saved = await self._save(local, Content.CHECKPOINT, [_tree(local, home / CHECKPOINT)], saved)
+            if may_have_succeeded(local, status) and not saved.failure:
+                saved = await self._save_output(local, home, saved)
+            elif has_run(status):
+                saved = await self._note_written(local, home, saved)
             try:
-                if contents or saved.output_bytes or saved.not_kept:
+                if saved != NOTHING_SAVED:
                     await self._in_thread(partial(_write, home, saved))
             except OSError:
                 is_recorded = False  # the next agent may have to save them again
@@ -290,16 +289,38 @@ class DirectoryKeeper:
         archive = Archive(task.job, task.step, task.index, task.attempt, Content.OUTPUT)
         return archive if self.store.find(archive, saved.output_bytes) else None  # or it is shared
 
-    async def _save(self, local: LocalTask, content: Content, home: Path, saved: Saved) -> Saved:
+    async def _save_output(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
+        """Save a task's output with what it wrote in its private working directory."""
+        trees = [_tree(local, home / OUTPUT)] if _has_entries(f"{home}/{OUTPUT}") else []
+        try:
+            trees += await self._written(local, home)
+        except (OSError, StoreError) as error:
+            return replace(
+                saved, failure=f"JobDirectoryError: its working directory cannot be read: {_text(error)}"
+            )
+        return await self._save(local, Content.OUTPUT, trees, saved) if trees else saved
+
+    async def _note_written(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
+        """Name what a task that failed has written."""
+        with suppress(OSError, StoreError):
+            if trees := await self._written(local, home):
+                why = "after a failure only $SYNOD_CHECKPOINT is kept"
+                return replace(saved, not_kept=f"what it wrote there is lost ({listed(trees)}): {why}")
+        return saved
+
+    async def _written(self, local: LocalTask, home: Path) -> list[Tree]:
+        if not written_in(local, home):
+            return []
+        return await self._in_thread(partial(written_trees, local, home, trio.from_thread.check_cancelled))
+
+    async def _save(self, local: LocalTask, content: Content, trees: Sequence[Tree], saved: Saved) -> Saved:
         task = local.task.job
         assert task is not None
-        if content is Content.OUTPUT and saved.failure:
-            return saved
         archive = Archive(task.job, task.step, task.index, task.attempt, content)
         claim = claim_bytes(local, [])
         is_claim_less = content is Content.OUTPUT and 0 < claim < self.bytes_max
         try:
-            size = await self._store(archive, home / content, local, claim if is_claim_less else 0)
+            size = await self._store(archive, trees, local, claim if is_claim_less else self.bytes_max)
         except TooLarge as error:  # a short task can end before its claim is first checked
             why = f"is over the task's disk limit of {BYTES.shown(claim)}" if is_claim_less else str(error)
         except Invalid as error:
@@ -309,42 +330,15 @@ class DirectoryKeeper:
         else:
             is_output = content is Content.OUTPUT
             return replace(saved, output_bytes=size) if is_output else replace(saved, checkpoint_bytes=size)
+        if names := listed(trees):
+            why += (
+                f". It includes what the task wrote in its working directory ({names}); delete scratch files"
+            )
         return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
 
-    async def _save_written(self, local: LocalTask, home: Path, saved: Saved, *, has_failed: bool) -> Saved:
-        """Make an output of what a task has written in place of its job's directory, or say why not.
-
-        That may be mere scratch, so it neither fails the task nor takes the room of other data.
-        """
-        task, paths = local.task.job, set[str]()
-        if task is None or (directory := written_in(local, home)) is None:
-            return saved
-        archive = Archive(task.job, task.step, task.index, task.attempt, Content.OUTPUT)
-        find = partial(written_paths, directory, task.script or "", trio.from_thread.check_cancelled)
-        try:
-            if not (paths := await self._in_thread(find)):
-                return saved
-            if task.is_result and not (saved.output_bytes or has_failed):
-                return replace(saved, output_bytes=await self._store(archive, directory, local, only=paths))
-            why = "write it to $SYNOD_OUTPUT to keep it"
-            if has_failed:
-                why = "after a failure only $SYNOD_CHECKPOINT is kept"
-        except Invalid as error:
-            why = f"it {error}"
-        except (Full, OSError, StoreError) as error:
-            why = _text(error)
-        return replace(saved, not_kept=not_kept(paths or {"."}, why))
-
-    async def _store(
-        self,
-        archive: Archive,
-        directory: Path,
-        local: LocalTask,
-        claim: int = 0,
-        only: set[str] | None = None,
-    ) -> int:
-        bytes_max, aliases = claim or self.bytes_max, checkpoints.aliases_of(local, directory.name)
-        packing = partial(pack, directory, tick=trio.from_thread.check_cancelled, aliases=aliases, only=only)
+    async def _store(self, archive: Archive, trees: Sequence[Tree], local: LocalTask, bytes_max: int) -> int:
+        directory = trees[0].directory
+        packing = partial(pack_trees, trees, tick=trio.from_thread.check_cancelled)
         write = partial(packing, bytes_max=bytes_max)
         if self.shared is not None:
             try:
@@ -356,8 +350,6 @@ class DirectoryKeeper:
         try:
             return await self._in_thread(save)
         except (Full, OverQuota) as error:
-            if only is not None:
-                raise
             refusal = error
         async with self._making_room:  # or all that wait would count on the same room
             for _ in range(SAVE_TRIES_MAX):
@@ -373,6 +365,10 @@ class DirectoryKeeper:
 
     async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads)
+
+
+def _tree(local: LocalTask, directory: Path) -> Tree:
+    return Tree(directory, checkpoints.aliases_of(local, directory.name))
 
 
 def _pack_if_room(

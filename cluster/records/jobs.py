@@ -156,10 +156,7 @@ class Step(Record):
     files: FilesUse | None = None
     """How its tasks get the job's files, if that has any."""
     script: str | None = None
-    """Set if its tasks expect to write in the job's directory: the name of their script's file, or "".
-
-    Elsewhere, all else that they write is kept as their output, or reported.
-    """
+    """The name of the file in which its tasks save their script. All else that they write is output."""
     checkpoint_every_s: float | None = None
     """How often a running task's checkpoint is saved. 0: never. None: the default."""
     max_wait_s: float | None = None

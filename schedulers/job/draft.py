@@ -388,7 +388,7 @@ class JobDraft(Source):
             inputs=tuple(it.step for it in inputs if not it.each),
             paired_inputs=tuple(it.step for it in inputs if it.each),
             is_result=(step.directories and step.name not in self._intermediate) or None,
-            script=step.script,
+            script=(step.script or "") if step.directories else None,
             lender=lender,
             files=step.files if self._view.job.files else None,
             files_bytes=self._view.job.files.size if self._view.job.files and step.files else None,

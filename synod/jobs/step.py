@@ -79,7 +79,7 @@ def read_step(
         max_wait_s=task.get("max_wait", values.timeout, None),
         directories=True,
         files=FilesUse.ASKED if files else use,
-        script=definition.script_name(task, script) if use and not files else None,
+        script=definition.script_name(task, script),
         checkpoint_every_s=task.get("checkpoint_every", _interval, None),
         **array,
         **task.read(stop_after_failures=read_failures, max_memory=values.mib),

@@ -52,7 +52,9 @@ class Machines(LocalCluster):
 
     def _command(self, name, command):
         prefix = self.agent_prefix if name in self.options else ()
-        return [*prefix, *super()._command(name, [*command, *self.options.get(name, ())])]
+        own = self.options.get(name, ())
+        command = [word for word in command if word != "--no-confine" or "--confine" not in own]
+        return [*prefix, *super()._command(name, [*command, *own])]
 
 
 @contextmanager

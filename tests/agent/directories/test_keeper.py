@@ -14,7 +14,7 @@ import trio
 from trio.testing import memory_stream_pair
 
 from agent.client.reach import AgentAway, reach
-from agent.directories.archives import MIB, pack
+from agent.directories.archives import MIB, Tree, pack, pack_trees
 from agent.directories.collector import Collector
 from agent.directories.copies import CopyServer
 from agent.directories.fetcher import Fetcher
@@ -239,10 +239,10 @@ async def test_room_is_made_once_although_the_collector_passes_during_the_save(t
 
         def pack_beside_collector(*arguments, **options):
             keeper.store.collected()
-            return pack(*arguments, **options)
+            return pack_trees(*arguments, **options)
 
         monkeypatch.setattr("shutil.disk_usage", lambda _path: disk_of(tmp_path, 25))
-        monkeypatch.setattr("agent.directories.keeper.pack", pack_beside_collector)
+        monkeypatch.setattr("agent.directories.keeper.pack_trees", pack_beside_collector)
         assert await reason_after_saving(replace(keeper, bytes_max=9 * MIB), task(), 4 * MIB) is None
         assert len({*keeper.store.jobs()} - {"j"}) == 14
 
@@ -260,7 +260,7 @@ async def test_a_checkpoint_is_not_saved_into_the_journals_reserve(tmp_path, mon
     (tmp_path / "checkpoint" / "f").write_bytes(bytes(2 * MIB))
     async with keeping(tmp_path) as (_journal, keeper):
         with pytest.raises(OSError, match="disk is nearly full"):
-            await replace(keeper, bytes_max=9 * MIB)._store(ARCHIVE, tmp_path / "checkpoint", Mock())
+            await keeper._store(ARCHIVE, [Tree(tmp_path / "checkpoint")], Mock(), 9 * MIB)
         assert keeper.store.used == 0
 
 
@@ -285,10 +285,10 @@ async def test_room_in_a_quota_is_made_again_when_another_task_has_taken_it(tmp_
             Mock(side_effect=[over, over, 5, over]),
             AsyncMock(return_value=True),
         )
-        assert await keeper._store(ARCHIVE, tmp_path / "output", Mock()) == 5
+        assert await keeper._store(ARCHIVE, [Tree(tmp_path / "output")], Mock(), MIB) == 5
         keeper.free_quota.return_value = False
         with pytest.raises(OverQuota):
-            await keeper._store(ARCHIVE, tmp_path / "output", Mock())
+            await keeper._store(ARCHIVE, [Tree(tmp_path / "output")], Mock(), MIB)
 
 
 async def test_expired_data_is_no_credit_when_the_disk_is_low_later(tmp_path, monkeypatch):

@@ -163,23 +163,68 @@ def test_what_a_lone_script_writes_far_away_is_fetched_but_not_its_scratch(proje
     assert [*Path("out/main").iterdir()] == [Path("out/main/a")]
 
 
+def fetched(synod, *words):
+    """Fetch the job's outputs; return the exit code, and the files."""
+    code = synod("job", "fetch", "job", "--to", "out", *words).code
+    return code, sorted(
+        str(path.relative_to("out")) for path in Path("out").glob("*/**/*") if not path.is_dir()
+    )
+
+
 @pytest.mark.parametrize(
-    ("command", "top", "fetched", "why"),
+    ("top", "steps", "files"),
     [
-        ("touch a $SYNOD_OUTPUT/b", "", ["b"], "write it to $SYNOD_OUTPUT to keep it"),
-        ("truncate -s 2G a", "", [], "it is over 1024 MiB"),
-        ("touch a; exit 1", "", [], "after a failure only $SYNOD_CHECKPOINT is kept"),
-        ("touch a", "files: true", [], ""),
+        (
+            "files: true",
+            {
+                "plain": f"command: 'touch a; echo >> data/in.txt', {on(PLAIN)}",
+                "boxed": f"command: 'touch a; ln -s /synod/files/a b', image: '{IMAGE}'",
+                "both": "command: 'echo 1 >a; echo 2 >b; cp a b $SYNOD_OUTPUT; echo 3 >b; ln b c'",
+                "last": "command: cp $SYNOD_INPUTS/plain/a ., after: [plain, both]",
+            },
+            "both/.written/b both/.written/c both/a both/b boxed/a boxed/b last/a plain/a plain/data/in.txt",
+        ),
+        (
+            "files: false",
+            {"far": "command: touch a", "empty": "command: touch a, working_directory: '', files: true"},
+            "empty/a far/a",
+        ),
     ],
 )
-def test_a_job_names_what_it_wrote_far_away_and_lost_unless_it_asked_for_a_copy(
-    project, synod, tmp_path, command, top, fetched, why
-):
-    run_without(project, synod, job_file(project, f"command: '{command}', {on(PLAIN)}", top))
-    ended = synod("job", "wait", "job")
-    assert ended.code == ("exit 1" in command) and (f"is lost ('a'): {why}" in ended.out) is bool(why)
-    synod("job", "fetch", "job", "--to", "out")
-    assert [path.name for path in tmp_path.glob("out/main/*")] == fetched
+def test_what_any_step_writes_in_a_private_directory_is_its_output(project, synod, top, steps, files):
+    lines = (f"  {name}: {{{keys}}}" for name, keys in steps.items())
+    (file := project / "job.yaml").write_text("\n".join([top, "tasks:", *lines]))
+    run_without(project, synod, str(file))
+    assert (ended := synod("job", "wait", "job")).code == 0, ended
+    assert fetched(synod) == (0, files.split())
+
+
+@pytest.mark.parametrize(
+    ("command", "why"),
+    [
+        (
+            "truncate -s 2G a",
+            "(synod agent --job-directory-mib). It includes what the task wrote",
+        ),
+        ("touch a; exit 1", "is lost ('a'): after a failure only $SYNOD_CHECKPOINT is kept"),
+    ],
+)
+def test_a_job_that_loses_what_it_wrote_has_failed_and_says_so(project, synod, command, why):
+    (file := project / "job.yaml").write_text(
+        f"tasks:\n  good: {{command: touch a}}\n  main: {{command: '{command}', {on(PLAIN)}}}"
+    )
+    run_without(project, synod, str(file))
+    assert (ended := synod("job", "wait", "job")).code == 1 and why in ended.out, ended
+    assert fetched(synod) == (1, ["good/a"]) and fetched(synod, "good") == (0, ["good/a"])
+
+
+@pytest.mark.parametrize("keys", [f"image={IMAGE}", long(f"image={IMAGE} files"), long("sandbox"), "files"])
+def test_a_slurm_script_has_srun_and_keeps_its_output_file(project, synod, keys):
+    (script := project / "job.sh").write_text(f"#SYNOD {keys}\n#SBATCH -o logs/%x.out\nsrun -n1 echo ran")
+    assert (ended := synod("job", "run", str(script), "--wait")).code == 0, ended
+    assert (
+        fetched(synod) == (0, ["main/logs/job.out"]) and Path("out/main/logs/job.out").read_text() == "ran\n"
+    )
 
 
 def test_a_directory_that_confined_tasks_can_only_read_is_named_before_and_in_the_log(
