@@ -48,6 +48,7 @@ from cluster.records.definitions import PINNED
 from cluster.state import TaskView
 from journal.client import connect
 from synod.admin.exposure import nodes_beside
+from synod.local.commands import overridden
 from synod.local.state import free_ports
 from tests.dockerd import Dockerd
 from tests.support.agent import docker as in_docker
@@ -78,7 +79,10 @@ class Shared:
     def start(self, what: str, *more: str) -> None:
         self.stop(what)
         with (self.folder / f"{what}.log").open("wb") as log:
-            command = [sys.executable, "-m", "synod", *self.commands[what], *more]
+            printed = [
+                word for word in self.commands[what] if word != "--confine" or "--no-confine" not in more
+            ]
+            command = [sys.executable, "-m", "synod", *overridden(printed, more)]
             self.processes[what] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def start_agent(self, *more: str) -> None:

@@ -46,6 +46,7 @@ from journal.client import Journal, connect
 from journal.offers import Offer, Put
 from schedulers.run_task import RunRequest, run_tasks
 from synod.local.balancers import stop_proxies
+from synod.local.commands import overridden
 from tests.agent.enclosed.conftest import run
 from tests.dockerd import IMAGE, dockerd
 from tests.names.world import BEYOND, SHOP, WEB, Beyond
@@ -87,7 +88,9 @@ class Machines:
         self.as_operator = ("--endpoints", NODE, "--identity", told["operator"])
         self.commands: dict[str, list[list[str]]] = {}
         for start in told["starts"]:
-            self.commands.setdefault(start["what"], []).append(shlex.split(start["command"])[1:])
+            what, words = start["what"], shlex.split(start["command"])[1:]
+            own = ["--identity", str(folder / what)] if what in ("scheduler", "api") else []
+            self.commands.setdefault(what, []).append(overridden(words, own))
         self.docker = Path()
         """The socket of the third one's Docker engine."""
         run("ip", "link", "add", "name", "sytnlan", "type", "bridge")
