@@ -22,7 +22,7 @@ from cluster.ops import find_cluster, near
 from cluster.pools import POOLS_MAX, RESERVED_PREFIXES, listed_pools, pool_names
 from cluster.pools.fargate import fargate_settings
 from cluster.pools.providers import providers_of
-from cluster.records import CapacityProviderStrategyItem, Cluster, ClusterStatus
+from cluster.records import CapacityProviderStrategyItem, Cluster, ClusterStatus, InstanceStatus
 from cluster.records.pools import (
     Act,
     AutoScalingGroupProvider,
@@ -231,9 +231,10 @@ async def release_from_pool(
     feed = await session.feed()
     if not force:
         decide(feed.state)  # it raises before anything is changed
-        for member in Census(feed.state, cluster, session.wall()).pools[name].members:
-            if member.name in names and member.instance and member.instance.record.logs:
-                await deregister(session, cluster, member.instance.id)
+        members = Census(feed.state, cluster, session.wall()).pools[name].members
+        for instance in [it.instance for it in members if it.name in names and it.instance]:
+            if instance.record.logs and instance.status is not InstanceStatus.INACTIVE:
+                await deregister(session, cluster, instance.id)
     await change(session.journal, feed, decide)
     await session.warn_no_scheduler()
     return {"cluster": cluster, "name": name, "released": names}

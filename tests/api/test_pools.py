@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from math import inf
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
+from api.aws.errors import ApiError, invalid, server
 from api.commands.session import Failed, Misused, Rejected, Session
 from api.ecs.arns import EcsArns
 from api.ecs.strategies import LISTED_MAX
@@ -19,6 +22,7 @@ from cluster.measure.pools import PoolSource
 from cluster.offers.common import delete_if
 from cluster.records import Cluster, VolumeHome
 from cluster.state import ClusterState
+from cluster.storage.log_homes import STILL_MOVING
 from journal.offers import Delete, Offer
 from synod.cli.events import line
 from tests.support.schedulers.jobs import C
@@ -124,6 +128,20 @@ async def test_an_operator_releases_a_machine_that_is_kept(autojump_clock, w):
         await w.command("ReleaseFromPool", name="p", machines=["m"], force=True)
         w.run(1)
     assert w.record("m").has_ended and w.acts() == ["KEEP", "JOIN", "RELEASE"]
+
+
+async def test_a_machine_is_released_only_when_its_logs_have_been_moved(autojump_clock, w, monkeypatch):
+    await w.command("ScalePool", name="p", size=1)
+    w.run(BOOT_S + 5)
+    [name] = w.machines()
+    w.put(keys.instance(C, name), replace(w.state.instance(C, name).record, logs="127.0.0.1:1"))
+    invoke = AsyncMock(side_effect=[invalid("no machine stays"), server(STILL_MOVING), {}])
+    monkeypatch.setattr(Session, "invoke", invoke)
+    with pytest.raises(ApiError, match="no machine stays"):
+        await w.command("ReleaseFromPool", name="p", machines=[name])
+    assert w.record(name).is_wanted
+    await w.command("ReleaseFromPool", name="p", machines=[name])
+    assert not w.record(name).is_wanted and invoke.await_count == 3
 
 
 async def test_an_operator_limits_the_pool_fargate(autojump_clock, w):
