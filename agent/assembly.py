@@ -66,7 +66,7 @@ from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
 from agent.volumes.store import Store
 from cluster.containers.confinement import CONFINES
-from cluster.containers.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
+from cluster.containers.runtimes import DOCKER, PROCESS, REFUSES_IMAGES, RUNTIME, RUNTIMES
 from cluster.fit.demands import (
     BORROWED_VOLUMES,
     COMPOSE_OPTIONS,
@@ -309,11 +309,13 @@ def registration_of(
     cpu = cpu if options.cpu is None else options.cpu
     memory = memory if options.memory is None else options.memory
     dns = DnsMode.OFF if options.dns == OFF else DnsMode.ON
+    refuses_images = options.runtime is RuntimeKind.PROCESS and not options.ignore_images
     given = {
         **(machine_attributes() if known is None else known),
         "os": "linux",
         RUNTIME: options.runtime.each[0],
         **({RUNTIMES: str(options.runtime)} if len(options.runtime.each) > 1 else {}),
+        **({REFUSES_IMAGES: ""} if refuses_images else {}),
         JOB_DIRECTORIES.attribute: SHARED_DIRECTORIES if options.shared_jobs else "",
         PROBES.attribute: "",
         OPTIONS.attribute: "",

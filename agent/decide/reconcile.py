@@ -72,7 +72,7 @@ from agent.decide.traffic import is_reachable, picks_port
 from agent.decide.view import View
 from cluster import offers
 from cluster.containers.confinement import Confinement, hazards_of
-from cluster.containers.runtimes import needs_container, runtime_for
+from cluster.containers.runtimes import NO_DOCKER, has_image, needs_container, runtime_for
 from cluster.containers.stop_hooks import stop_hooks_s
 from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskStatus
 from cluster.records.disk import EVICTED, is_eviction
@@ -374,6 +374,8 @@ def _follow_machine(view: View, plan: _Plan, here: _Here) -> bool:
         if goes_on:
             plan.actions.append(WriteDown(replace(local, boot=boots.current)))
             return True
+    if boots.was_stopped(local) and not _was_looked_at(view, here):
+        return True
     if (why := boots.loss(local)) is not None:
         if here.desired is not None and here.desired.record.desired_status is DesiredStatus.STOPPED:
             stopped = replace(local, task=here.desired.record, revision=here.desired.revision)
@@ -520,7 +522,7 @@ def _stop(view: View, plan: _Plan, here: _Here) -> None:
             where = (here.local.id, container.name)
             is_running = view.containers[where].phase is Phase.RUNNING
             must_drain = stop_hooks_s(container) > 0 and where not in view.drained
-            if where in view.unseen and (must_drain or view.boots.is_past(here.local)):
+            if where in view.unseen and (must_drain or view.boots.is_cut_off(here.local)):
                 continue
             if must_drain and is_running and view.now < view.kill_at:
                 plan.actions.append(Drain(here.local.id, container.name))
@@ -548,6 +550,8 @@ def _refusal(view: View, local: LocalTask) -> str | None:
     """Return why its runtime or confinement keeps a task from starting, whoever placed it."""
     if local.is_process and needs_container(local.definition):
         return "has no Docker, and the task must run in a container"
+    if local.is_process and has_image(local.definition) and not view.ignores_images:
+        return NO_DOCKER
     if not local.task.confined:
         rules = view.confinement and view.confinement.under(local.runtime)
         return rules.refusal(hazards_of(local.definition, files=local.task.project_files)) if rules else None

@@ -85,3 +85,4 @@ class View:
     confines: str = ""
     """The runtimes in which it can confine single tasks, separated by commas."""
     runtimes: tuple[str, ...] = ("",)
+    ignores_images: bool = False

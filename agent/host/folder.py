@@ -328,7 +328,7 @@ def read_identity(path: Path) -> Identity | None:
     file = path / "agent.json"
     try:
         value = json.loads(file.read_text("utf-8"))
-    except FileNotFoundError:
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (OSError, ValueError) as error:
         raise FolderError(f"{file} cannot be read: {error}") from error

@@ -126,7 +126,8 @@ class _InContainer:
             while (state := await self.api.exec_inspect(self.id))["Running"]:  # noqa: ASYNC110
                 await trio.sleep(POLL_S)
             self.has_ended = True
-            return int(state["ExitCode"] or 0)
+            if state["ExitCode"] is not None:
+                return int(state["ExitCode"])
         return 255  # its output was cut off, as ssh would say
 
     async def _read(self) -> bytes:

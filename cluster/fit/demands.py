@@ -13,9 +13,12 @@ from cluster.containers.confinement import CONFINED, CONFINES, Confinement, Haza
 from cluster.containers.images import KEEPS_IMAGES, is_built
 from cluster.containers.runtimes import (
     DOCKER,
+    NO_DOCKER,
     PROCESS,
     RUNTIME,
     RUNTIMES,
+    has_image,
+    ignores_images,
     needs_container,
     needs_processes,
     runtime_for,
@@ -184,6 +187,20 @@ class _NotProcesses(Demand):
         return "an agent with --runtime docker"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _RunsImages(_OfRuntime):
+    """An instance that runs a task in its images, or whose agent was asked to ignore them."""
+
+    def refusal(self, attributes: Mapping[str, str]) -> str | None:
+        if (self.runtime(attributes) or attributes.get(RUNTIME)) != PROCESS or ignores_images(attributes):
+            return None
+        return "runs no task with only some images" if RUNTIMES in attributes else NO_DOCKER
+
+    @property
+    def needs(self) -> str:
+        return "an agent with Docker, or with --ignore-images"
+
+
 @dataclass(frozen=True, slots=True)
 class _EnforcesGroups(Demand):
     """The attribute's value is empty, or why the agent cannot."""
@@ -245,7 +262,7 @@ def demands_of(
     if tenant:  # which is stricter
         privileges = (_Confines(CONFINES, None, gets=gets, hazards=hazards),)
     return (
-        *_runtime(definition),
+        *_runtime(definition, gets),
         *_file_systems(definition),
         *_platform(definition),
         *privileges,
@@ -281,11 +298,13 @@ def _has_compose_options(options: ContainerOptions) -> bool:
     return mounts_secret or bool(options.post_start or options.pre_stop or options.existing_mounts)
 
 
-def _runtime(definition: TaskDefinition) -> Iterator[Demand]:
+def _runtime(definition: TaskDefinition, gets: tuple[str, str]) -> Iterator[Demand]:
     if needs_processes(definition):
         yield _NotDocker(RUNTIME, None)
     if needs_container(definition):
         yield _NotProcesses(RUNTIME, None)
+    elif has_image(definition):
+        yield _RunsImages(RUNTIME, None, gets=gets)
 
 
 def _sandbox(definition: TaskDefinition, gets: tuple[str, str]) -> Iterator[Demand]:

@@ -10,13 +10,14 @@ from typing import Any
 import pytest
 
 from agent.decide.actions import Start
+from agent.decide.ignored_images import ASKED, KEPT, image_setting
 from agent.decide.model import LocalTask
 from agent.decide.reconcile import reconcile
 from agent.decide.view import View
 from agent.host.folder import AgentFolder, FolderError
 from agent.runtimes import joined
 from cluster.containers.confinement import Confinement
-from cluster.containers.runtimes import as_containers, runtime_for
+from cluster.containers.runtimes import NO_DOCKER, REFUSES_IMAGES, as_containers, runtime_for
 from cluster.fit.demands import demands_of
 from cluster.records import Sandbox, Task, TaskDefinition, TaskOverride
 from cluster.state import At
@@ -153,7 +154,7 @@ def test_the_agent_too_confines_by_the_runtime_of_the_task(runtime: str, rules: 
     local = LocalTask(
         id="t", task=task, revision=Revision(1), definition=defined(network="host"), runtime=runtime
     )
-    view = View(desired={"t": At(task, Revision(1))}, local={"t": local}, **rules)
+    view = View(desired={"t": At(task, Revision(1))}, local={"t": local}, ignores_images=True, **rules)
     actions = reconcile(view).actions
     assert any(isinstance(each, Start) for each in actions) == (not refused)
     assert refused in repr(actions)
@@ -167,3 +168,44 @@ def test_an_agent_without_docker_never_runs_a_container_as_a_process() -> None:
     actions = reconcile(View(desired={"t": At(task, Revision(1))}, local={"t": local})).actions
     assert not any(isinstance(each, Start) for each in actions)
     assert "must run in a container" in repr(actions)
+
+
+AS_PROCESS = defined(dockerLabels={"io.synod.runtime": "process"})
+
+
+@pytest.mark.parametrize(
+    ("definition", "why"), [(defined(), NO_DOCKER), (AS_PROCESS, ""), (defined(image=""), "")]
+)
+def test_without_docker_an_image_is_neither_placed_nor_started(definition: TaskDefinition, why: str) -> None:
+    assert refusal(definition, agent("process", **{REFUSES_IMAGES: ""})) == why
+    task = Task(task_definition="f:1", cpu=0, memory=1)  # as a scheduler of an earlier release places it
+    local = LocalTask(id="t", task=task, revision=Revision(1), definition=definition, runtime="process")
+    actions = reconcile(View(desired={"t": At(task, Revision(1))}, local={"t": local})).actions
+    assert any(isinstance(each, Start) for each in actions) == (not why) and why in repr(actions)
+
+
+def test_the_label_asks_for_processes_only_if_every_container_has_it() -> None:
+    assert runtime_for(AS_PROCESS, DP.split(",")) == "process" and refusal(AS_PROCESS, agent("docker"))
+    for first, gets in ((AS_PROCESS, "docker"), (defined(image=""), "process")):
+        both = replace(
+            first, container_definitions=first.container_definitions + defined(name="b").container_definitions
+        )
+        assert runtime_for(both, DP.split(",")) == gets
+        assert bool(refusal(both, agent(DP))) == (gets == "process")
+
+
+@pytest.mark.parametrize(
+    ("option", "runtime", "before", "now"),
+    [
+        (None, "process", "", ""),
+        (None, PD, ASKED, ""),
+        (True, PD, "", ASKED),
+        (None, "process", KEPT, KEPT),
+        (False, "process", KEPT, ""),
+        (None, DP, KEPT, ""),
+    ],
+)
+def test_images_are_ignored_only_if_asked_or_kept(
+    option: bool | None, runtime: str, before: str, now: str
+) -> None:
+    assert image_setting(option, runtime.split(","), before) == now

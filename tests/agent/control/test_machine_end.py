@@ -13,17 +13,18 @@ from structlog.testing import capture_logs
 from agent.control.shutdown import Exit
 from agent.decide.machine_end import DRAIN_S_MAX
 from agent.runtime import MemoryRuntime
+from agent.supervision.boot_notes import note_stop
 from api.mesos.updates import end_of
 from cluster import keys
 from cluster.offers.tasks import stopping
-from cluster.records import StopCode
-from cluster.records.jobs import Attempt, Outcome
+from cluster.records import QueuedRun, StopCode
+from cluster.records.jobs import Attempt, Outcome, Step
 from cluster.records.services import Restart
 from cluster.state import Phase
 from cluster.status.health import State, last_failed, task_health
 from journal.offers import Delete, Offer, Put
 from journal.program.logs import get_logger
-from schedulers.job.outcomes import ended
+from schedulers.job.outcomes import LOSSES_MAX, ended, following
 from tests.agent.decide.test_traffic import hold
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.schedulers.test_service_loop import Copies, create, is_steady
@@ -79,6 +80,29 @@ async def test_only_what_ended_before_a_shutdown_keeps_its_outcome(
         own = [Outcome.FAILED if code else Outcome.SUCCEEDED for code in before]
         assert list(map(outcome, views)) == own + [Outcome.LOST] * len(after)
         assert {end_of(view)["state"] for view in views[len(before) :]} == {"TASK_LOST"}
+
+
+@pytest.mark.parametrize("boot", ["one", "two"])
+async def test_what_synod_stopped_without_the_agent_is_lost_however_often(tmp_path, autojump_clock, boot):
+    async with world(tmp_path) as here:
+        agent = await here.start_agent(runtime := memory_runtime(), boot="one")
+        await here.until_connected()
+        own, saved, plain = [await running_task(here, seed) for seed in range(3)]
+        await agent.kill()
+        for task, code in ((own, 0), (saved, 0), (plain, 143)):
+            if task != own:
+                (folder := tmp_path / "a" / "tasks" / task / "main").mkdir(exist_ok=True)
+                assert note_stop(str(folder))
+            runtime.finish(task, "main", exit_code=code)
+        await here.start_agent(runtime, boot=boot)
+        assert outcome(await here.until_status(own, "STOPPED")) is Outcome.SUCCEEDED
+        step = Step(name="s", run=QueuedRun(task_definition="f:1", count=1))
+        for task in (saved, plain):
+            view = await here.until_status(task, "STOPPED")
+            assert (view.status.exit_code, end_of(view)["state"]) == (None, "TASK_LOST")
+            last = Attempt(step="s", index=0, number=1, task=task, losses=LOSSES_MAX - 1)
+            [again] = following("j", step, [ended(last, view.status, None, 0.0, has_other=False)], 0.0)
+            assert (again.failures, again.losses, again.avoid) == (0, last.losses, ())
 
 
 async def test_a_service_that_is_never_restarted_comes_back_after_a_power_cut(tmp_path, autojump_clock):

@@ -46,6 +46,7 @@ WEB = {
             {
                 "name": "web",
                 "image": "none",
+                "dockerLabels": {"io.synod.runtime": "process"},
                 "memory": 64,
                 "healthCheck": {"command": ["CMD", "/bin/true"], "interval": 5},
                 "command": [str(PYTHON), "-c", SERVE],
