@@ -31,6 +31,7 @@ from agent.features.firewall import Firewall
 from agent.features.host import HostChanged
 from agent.features.images import BuiltImages
 from agent.features.logs import Logs
+from agent.features.memory import MemoryLimits
 from agent.features.mounted_files import MountedFiles
 from agent.features.network import Network, SecurityGroups
 from agent.features.preparations import Preparations
@@ -77,6 +78,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Volumes,  # before JobDirectories: a task that cannot have its volumes fetches no inputs
     MesosSandboxes,
     Usage,
+    MemoryLimits,
     JobDirectories,
     BuiltImages,
     MountedFiles,

@@ -95,7 +95,7 @@ async def open_runtimes(
     if isinstance(groups, str) and options.reserve_for:
         log.warning("reserve.unenforced", reason=f"no control groups: {groups}")
     if isinstance(groups, str) and PROCESS in runtimes:
-        log.warning("cgroups.unavailable", reason=groups, why="memory and cpu of processes are not limited")
+        log.warning("cgroups.unavailable", reason=groups, why="the cpu of processes is not limited")
     cgroups = groups if isinstance(groups, Cgroups) else None
     if cgroups is not None:
         stack.callback(cgroups.close)

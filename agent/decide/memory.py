@@ -6,6 +6,7 @@ would fill that, and slow its neighbours down.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from agent.decide.model import LocalTask
@@ -36,6 +37,23 @@ def container_limit(
     if not mib and (says_swap or not has_parent) and (of_task := task_limit(local)):
         mib = of_task.mib
     return MemoryLimit(mib, max_swap(container) or 0) if mib else None
+
+
+def over_limit(local: LocalTask, used: Mapping[str, int]) -> list[str]:
+    """Return the containers to kill. ``used``: the bytes of each one that runs.
+
+    Those over their own limit go. If the rest are over the task's, so does the largest of them.
+    """
+
+    def exceeds(size: int, limit: MemoryLimit | None) -> bool:
+        return limit is not None and size > limit.mib << 20
+
+    limits = {name: container_limit(local, local.container(name), has_parent=True) for name in used}
+    over = [name for name, size in used.items() if exceeds(size, limits[name])]
+    rest = {name: size for name, size in used.items() if name not in over}
+    return (
+        [*over, max(rest, key=rest.__getitem__)] if exceeds(sum(rest.values()), task_limit(local)) else over
+    )
 
 
 def max_swap(container: ContainerDefinition) -> int | None:

@@ -89,6 +89,15 @@ class Processes:
         ticks, pages = (sum(column) for column in zip(*(used[pid] for pid in seen), strict=True))
         return Counted(ticks / os.sysconf("SC_CLK_TCK"), pages * os.sysconf("SC_PAGE_SIZE"))
 
+    def unreclaimable_bytes(self, leader: int) -> int:
+        """Return the memory of the ``members`` that no file backs. A page that they share counts once."""
+        kibibytes = 0
+        for pid in self.members(leader):
+            with suppress(OSError, IndexError):  # it has gone meanwhile
+                sums = _read(f"{self._proc}/{pid}/smaps_rollup")
+                kibibytes += _field(sums, b"Pss_Anon:") + _field(sums, b"Pss_Shmem:")
+        return kibibytes << 10
+
     def members(self, leader: int) -> set[int]:
         """Return a process, the session that it leads, and their descendants; nothing if it has ended."""
         used, followers = self._table

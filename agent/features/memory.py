@@ -1,0 +1,65 @@
+"""Enforces the memory limits of processes on an agent that cannot create control groups."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Self
+
+import trio
+
+from agent.decide.memory import over_limit
+from agent.decide.model import Phase
+from agent.features import Context, Feature
+from agent.host.counters import Processes
+from agent.host.folder import container_folder
+from agent.process.files import attempt_folder
+from agent.sandbox.limits import write_verdict
+from agent.supervision.reasons import OUT_OF_MEMORY
+
+INTERVAL_S = 1.0
+
+
+class MemoryLimits(Feature):
+    """Measures each limited process once a second, and kills it above its limit, as the kernel would."""
+
+    @classmethod
+    async def open(cls, context: Context) -> Self | None:
+        runtimes = context.runtimes
+        is_needed = context.options.cgroup_parent and runtimes.processes and runtimes.cgroups is None
+        return cls(context) if is_needed else None
+
+    async def run(self) -> None:
+        while True:
+            await trio.sleep(INTERVAL_S)
+            with suppress(OSError):  # such as no free descriptor
+                await self._enforce()
+
+    async def _enforce(self) -> None:
+        """Kill the containers that are over their own limit or their task's."""
+        agent, leaders = self.context.agent, dict[tuple[str, str], int]()
+        for (task, container), state in agent.machine.containers.items():
+            if state.phase is Phase.RUNNING and state.pid and task in agent.local:
+                leaders[task, container] = state.pid
+        if not leaders:
+            return
+        for task, used in (await trio.to_thread.run_sync(_measure, leaders)).items():
+            for container in over_limit(agent.local[task], used) if task in agent.local else ():
+                state = agent.machine.containers.get((task, container))
+                if state is not None and state.pid == leaders[task, container]:  # it was not restarted since
+                    await self._kill(task, container)
+
+    async def _kill(self, task: str, container: str) -> None:
+        assert self.context.runtimes.processes is not None
+        folder, _attempt = attempt_folder(container_folder(self.context.folder.path, task, container))
+        write_verdict(str(folder), {"reason": OUT_OF_MEMORY})
+        await self.context.runtimes.processes.signal(task, container, kill=True)
+
+
+def _measure(leaders: Mapping[tuple[str, str], int]) -> dict[str, dict[str, int]]:
+    """Return the bytes that each container uses, by task."""
+    processes, used = Processes(), defaultdict[str, dict[str, int]](dict)
+    for (task, container), leader in leaders.items():
+        used[task][container] = processes.unreclaimable_bytes(leader)
+    return used
