@@ -22,10 +22,12 @@ from agent.decide.model import LocalTask
 from agent.docker import pause, spec
 from agent.docker.answers import digest_of
 from agent.docker.api import UNPACK_S_MAX, DockerApi, DockerError, DockerRefused, DockerTimeout, Progress
+from agent.docker.bridges import tenant_of
 from agent.docker.credentials import Credentials
 from agent.docker.failures import FROM_DAEMON, Failed
 from agent.docker.images import Images
 from agent.docker.notes import Notes
+from agent.docker.private_images import PrivateImages
 from agent.docker.spec import Image
 from agent.host.task_inputs import login_of
 from agent.supervisor import write_json
@@ -112,6 +114,7 @@ class Pulls:
         """By image, for as long as a container waits for it."""
         self._waiting = Counter[str]()
         """By task: its containers that wait for an image."""
+        self._private = PrivateImages(self.folder)
 
     def is_pulling_for(self, task: str) -> bool:
         return task in self._waiting
@@ -126,7 +129,7 @@ class Pulls:
         self._waiting[local.id] += 1
         try:
             behaviour = Pull.ALWAYS if container.always_pulls else self.behaviour
-            image = await self._provide(_Wanted(local, container, behaviour, note, show), held)
+            image = await self._provide_permitted(_Wanted(local, container, behaviour, note, show), held)
             return await self._lasting_name(image, held)
         finally:
             self._waiting -= Counter([local.id])
@@ -156,12 +159,20 @@ class Pulls:
         notes: dict[str, Any] = {}
         must_pull = must_pull and container.name not in local.task.image_digests
         behaviour = Pull.ALWAYS if must_pull else self.behaviour
-        image = await self._provide(_Wanted(local, container, behaviour, notes.update, show), held)
+        image = await self._provide_permitted(_Wanted(local, container, behaviour, notes.update, show), held)
         is_pinned = "@" not in container.image and container.extra.get("versionConsistency") != "disabled"
         if notes.get("isLocalImage") or not is_pinned:
             return ""
         known = local.task.image_digests.get(container.name)
         return known or digest_of(Image.parse(container.image), await self.api.image(image) or {})
+
+    async def _provide_permitted(self, wanted: _Wanted, held: AsyncExitStack) -> str:
+        """Provide the image. A tenant gets one that took another's login only if it can pull that itself."""
+        image = await self._provide(wanted, held)
+        cached = await self.api.image(image) if wanted.local.task.confined else None
+        if cached and not self._private.admits(cached["Id"], tenant_of(wanted.local)):
+            await self._pull(wanted._replace(behaviour=Pull.ALWAYS), Image.parse(image), _Queue(), PAUSES_S)
+        return image
 
     async def _provide(self, wanted: _Wanted, held: AsyncExitStack) -> str:
         local, container, behaviour, note, show = wanted
@@ -275,21 +286,24 @@ class Pulls:
                     watcher(f"pulling {wanted.container.image}: {progress}")
 
         try:
-            auth = await self._login(wanted, image)
+            auth, is_secret = await self._login(wanted, image)
             async with self.images.pulling(str(image)):
                 await self.api.pull(image.name, image.tag, auth, show)
         except (DockerRefused, DockerTimeout) as error:
             return error
+        if pulled := await self.api.image(str(image)):
+            self._private.note_pull(pulled["Id"], tenant_of(wanted.local), took_secret=is_secret)
         return None
 
-    async def _login(self, wanted: _Wanted, image: Image) -> dict[str, str] | None:
-        """Return the container's own credentials, or else the machine's, or else the cluster's."""
+    async def _login(self, wanted: _Wanted, image: Image) -> tuple[dict[str, str] | None, bool]:
+        """Return the container's own credentials, or else the machine's, or else the cluster's; and whether
+        they are a secret. The machine's are none, since every task here pulls with them."""
         login = login_of(wanted.local, wanted.container)
         if login is None and self.credentials and (of_machine := await self.credentials.find(image.registry)):
-            return of_machine
+            return of_machine, False
         if login is None and self.link.cluster_login is not None:
             login = await self.link.cluster_login(wanted.local, wanted.container.image)
-        return login and {**login, "serveraddress": image.registry}
+        return login and {**login, "serveraddress": image.registry}, login is not None
 
     async def _may_be_built_here(self, wanted: _Wanted) -> bool:
         """With containerd's image store, a pinned digest proves no pull: every image has its id as one."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import subprocess
 import threading
+from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -499,6 +500,33 @@ async def test_when_an_image_is_pulled(
             assert images.pulls == pulls
         finally:
             images.is_down = False
+
+
+async def test_a_tenant_does_not_run_the_cached_image_of_anothers_login(docker, tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.docker.pulls.PAUSES_S", ())
+    login = {"username": "web", "password": "p"}
+    monkeypatch.setattr(
+        "agent.docker.pulls.login_of", lambda local, _: login if local.task.team == "web" else None
+    )
+    with registry() as private:
+        private.push("private")
+        private.authorization = f"Basic {b64encode(b'web:p').decode()}"
+        async with unbridged(docker, tmp_path) as here:
+
+            async def runs(team, image=private.image("web"), pull=Pull.DEFAULT):  # noqa: B008
+                local = here.task("true", image=image)
+                local = replace(local, task=replace(local.task, team=team, confined=bool(team)))
+                return not (await started(here.agent(pull), local)).failed_to_start
+
+            assert await runs("web")
+            image_id = (await here.api.image(private.image("web")))["Id"]
+            assert not await runs("data")
+            assert not await runs("data", pull=Pull.PREFER_CACHED)
+            assert not await runs("data", image_id)
+            private.is_down = True
+            assert await runs("web") and await runs("")
+            private.is_down, private.authorization = False, ""
+            assert await runs("data")
 
 
 async def test_an_image_that_is_nowhere_says_so(docker: Dockerd, images: Registry, tmp_path: Path) -> None:
