@@ -11,11 +11,13 @@ from api.auth.policy.needs import Need
 from api.commands.session import Failed, Json, Misused, Rejected, Session, validating
 from cluster import offers
 from cluster.batch.sharing import standing_of, total_of, usage_in
+from cluster.containers.confinement import owner_of
 from cluster.keys import check_name
 from cluster.keys import cluster as cluster_key
 from cluster.ops import find_cluster, near
 from cluster.records import ClusterStatus, ServiceStatus
 from cluster.records.common import RESOURCE_FIELD
+from cluster.records.events import TargetPayer
 from cluster.records.shares import TASKS, Amounts, Share
 from cluster.records.usage import MONTH, month_of
 from cluster.state import ClusterState
@@ -116,6 +118,7 @@ async def put_quota(
         return offers.together(offer, is_active, label=offer.label), True
 
     feed = await session.feed()
+    await check_no_follower(session, feed.state, cluster, team)
     is_changed = await change(session.journal, feed, decide)
     for warning in _warnings(feed.state, cluster, team):
         session.note(f"synod: warning: {warning}")
@@ -128,6 +131,31 @@ async def put_quota(
 def check_room_for_share(state: ClusterState, cluster: str) -> None:
     if len(state.shares(cluster)) >= SHARES_MAX:
         raise Rejected(f"a cluster has at most {SHARES_MAX} shares")
+
+
+async def check_no_follower(session: Session, state: ClusterState, cluster: str, team: str) -> None:
+    """Refuse a team's first share while a schedule or rule would run the team's next revision unconfined."""
+    from api.events.arns import cluster_of_target
+    from api.events.store import on_all_buses
+
+    if team == cluster or team in state.shares(cluster):
+        return
+    followers: dict[str, str] = {}
+    for rule in await on_all_buses(session.journal):
+        for name, target in rule.targets.items():
+            payer = rule.payers.get(name, TargetPayer())
+            if not payer.confined and cluster_of_target(target["Arn"], payer) == cluster:
+                definition = target.get("EcsParameters", {}).get("TaskDefinitionArn", "")
+                followers[f"target {name} of rule {rule.name}"] = definition.rpartition("/")[2]
+    for name, view in state.schedules(cluster).items():
+        if view.schedule.run and not view.schedule.run.confined:
+            followers[f"schedule {name}"] = view.schedule.run.task_definition
+    for follower, definition in followers.items():
+        if ":" not in definition and owner_of(definition, [team]):
+            why = (
+                f"{follower} runs the newest revision of {definition}, which team {team} could then register"
+            )
+            raise Rejected(why, "Name a revision there first, or members' code would run unconfined.")
 
 
 async def delete_quota(session: Session, *, cluster: str, team: str, force: bool = False) -> Json:

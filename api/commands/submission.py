@@ -22,7 +22,7 @@ from api.aws import model, shapes
 from api.aws.errors import DENIED, ApiError
 from api.aws.parameters import check_declared
 from api.commands.job_fit import never_fits
-from api.commands.quotas import check_room_for_share
+from api.commands.quotas import check_no_follower, check_room_for_share
 from api.commands.session import Misused, Rejected, Session, validating
 from api.ecs import definitions, rights, run_task
 from api.ecs.arns import EcsArns
@@ -138,6 +138,8 @@ async def prepare(
     job = replace(
         submission.job(), steps=tuple(steps), team=payer.team, owner=permissions.who.name or owner[:255]
     )
+    if needs_share:
+        await check_no_follower(session, state, cluster, job.team)
     prepared = Prepared(cluster, job, used, needs_share, payer)
     await _warn_of_size(session, prepared, submission)
     return prepared

@@ -13,7 +13,7 @@ from functools import wraps
 from typing import Any
 
 from api.auth.policy.builtin import Json, Permissions, allow, named_after
-from api.auth.policy.charging import on_own_work
+from api.auth.policy.charging import on_own_work, shown_families
 from api.auth.policy.needs import ANY_SUFFIX, Need, by_action
 from api.auth.policy.tenants import TEAM
 from api.aws.arns import Arns
@@ -143,10 +143,13 @@ def to_pass(call: Call) -> Iterator[Need]:
 
 
 def to_deploy(call: Call) -> Iterator[Need]:
-    """A tenant's service runs only a family that the tenant could run itself."""
-    cluster = call.arns.read_cluster(call.get("cluster"))
-    if call.get("taskDefinition") and call.who.tenant_of(cluster):
-        yield next(to_run(call.state, call.arns, cluster, call.get("taskDefinition")))
+    """A team's service runs only a family that the team could run itself, or in its own cluster may read."""
+    cluster, definition = call.arns.read_cluster(call.get("cluster")), call.get("taskDefinition")
+    if not definition:
+        return
+    family = call.arns.read_definition(definition).partition(":")[0]
+    if call.who.tenant_of(cluster) or not shown_families(call.who, call.state)(family):
+        yield next(to_run(call.state, call.arns, cluster, definition))
 
 
 def on_service(arns: Arns, operation: str, cluster: str, name: str) -> Need:

@@ -370,6 +370,46 @@ async def test_an_operators_trigger_cannot_follow_a_tenants_family(tmp_path, aut
                     await call
 
 
+async def test_no_share_is_given_while_a_trigger_follows_the_teams_family(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as shared:
+        await shared.define("late-f")
+        await shared.aws("admin", "events:PutRule", Name="r", ScheduleExpression="rate(1 day)")
+        cron = {"expression": "@daily", "timezone": "UTC", "overlap": "allow", "deadline": 1, "count": 1}
+        cron |= {"cpu": 1, "memory": 1, "environment": {}, "name": "c"}
+
+        async def follow(by_schedule, by_rule):
+            target = {"Arn": arn("ecs", "cluster/default"), "EcsParameters": {"TaskDefinitionArn": by_rule}}
+            await shared.aws("admin", "events:PutTargets", Rule="r", Targets=[{"Id": "a", **target}])
+            await shared.command("admin", "PutSchedule", definition=by_schedule, **cron)
+
+        await follow("late-f", "late-f:1")
+        with pytest.raises(Refused, match="schedule c runs the newest revision"):
+            await shared.quota("late")
+        await follow("late-f:1", arn("ecs", "task-definition/late-f"))
+        with pytest.raises(Refused, match="target a of rule r runs the newest revision"):
+            await shared.quota("late")
+        await follow("late-f:1", "late-f:1")
+        await shared.quota("late")
+
+
+async def test_a_team_neither_reads_nor_deploys_anothers_definition(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, teams=(), schedulers=0) as shared:
+        await shared.aws("data", "CreateCluster", clusterName="data")
+        for family, caller in ("data-f", "data"), ("zebra-f", "zebra"), ("db", "admin"):
+            await shared.define(family, caller)
+        service = {"cluster": "data", "serviceName": "s", "desiredCount": 0}
+        assert (await shared.aws("data", "ListTaskDefinitionFamilies"))["families"] == ["data-f"]
+        for family in "zebra-f", "db":
+            with pytest.raises(Refused, match="Unable to describe"):
+                await shared.aws("data", "DescribeTaskDefinition", taskDefinition=family)
+            with pytest.raises(Refused, match="not authorized"):
+                await shared.aws("data", "CreateService", taskDefinition=family, **service)
+
+        await shared.aws("admin", "CreateService", taskDefinition="db", **service)
+        await shared.aws("data", "DescribeTaskDefinition", taskDefinition="db")
+        await shared.aws("data", "UpdateService", cluster="data", service="s", taskDefinition="db:1")
+
+
 async def test_an_operators_target_is_confined_once_a_member_puts_it_again(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, agents="a") as it:
         run = {"TaskDefinitionArn": "data-f:1", "Tags": [{"Key": "synod:team", "Value": "data"}]}

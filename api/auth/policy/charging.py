@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from functools import cache
+from itertools import chain
 from typing import NamedTuple
 
 from api.auth.policy.builtin import NAME_ENDINGS
@@ -162,20 +164,27 @@ def on_own_work(who: Principal, arns: Arns, action: str, cluster: str, name: str
 def shown_families(who: Principal, state: ClusterState) -> Callable[[str], bool]:
     """Return a filter of the definitions that a caller is shown, by family.
 
-    Teams read each other's definitions, unless they are a tenant's. Tenants are also not shown those of
-    operators' jobs, commands and frameworks, which hold their scripts.
+    Definitions hold variables and scripts. So a team is shown only its own, those that a policy lets it run
+    or register, and those that run in a cluster that it owns.
     """
     if not who.teams or who.may(Need("synod:DescribeJournal")):
         return lambda _family: True
-    teams = {team for it in state.clusters if not who.is_member(it) for team in state.shares(it)}
-    is_tenant = any(map(who.is_member, teams))
+
+    @cache
+    def in_own_clusters() -> set[str]:
+        own = list(filter(who.is_member, state.cluster_names()))
+        of_services = (view.service.task_definition for cluster in own for view in state.services(cluster))
+        of_tasks = (view.task.task_definition for cluster in own for view in state.tasks(cluster))
+        return {name.partition(":")[0] for name in chain(of_services, of_tasks)}
 
     def is_shown(family: str) -> bool:
         if any(fnmatchcase(family, own + end) for own in who.teams for end in NAME_ENDINGS):
             return True
-        return not owner_of(family, teams) and not (
-            is_tenant and family.startswith(("job-", "run-", "mesos-"))
+        arn = f"arn:aws:ecs:*:*:task-definition/{family}:*"
+        is_granted = any(
+            who.may(Need(action, arn)) for action in ("ecs:RunTask", "ecs:RegisterTaskDefinition")
         )
+        return is_granted or family in in_own_clusters()
 
     return is_shown
 

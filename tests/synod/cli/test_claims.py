@@ -16,6 +16,7 @@ from journal import sync
 from journal.offers import prefix_range
 from synod.cli.app import app, run
 from synod.local import LocalCluster
+from synod.local.commands import overridden
 from synod.local.state import free_ports
 from tests.support.paced import until
 from tests.synod.cli.conftest import ALONE, Done, Synod
@@ -279,7 +280,8 @@ def say(synod: Synod, furnished: LocalCluster, tmp_path: Path, monkeypatch: pyte
     def run_line(line: str, options: str = "") -> Done:
         words, depth = shlex.split(line.format(**places)), len(command_of(line)[0])
         typed = "a password" if words[:2] == ["secret", "login"] else ""
-        return synod(*words[:depth], *options.format(**places).split(), *words[depth:], stdin=typed)
+        added = overridden(options.format(**places).split(), words[depth:])
+        return synod(*words[:depth], *added, stdin=typed)
 
     return run_line
 
