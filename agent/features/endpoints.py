@@ -9,6 +9,7 @@ from agent.features import Feature
 from agent.features.usage import Usage
 from agent.host.attributes import ZONE
 from agent.host.confine import Tenants
+from agent.host.metadata_tokens import MetadataKey
 from agent.logs.copies import Copies
 from agent.mesos import sandbox
 from agent.serve.files import PATHS, Files
@@ -23,7 +24,8 @@ class TaskMetadata(Feature):
     async def run(self) -> None:
         context, names = self.context, self.context.options.names
         if context.metadata_sockets:
-            respond = answering(context.agent, names, context.stats, context.registration.attribute(ZONE))
+            key, zone = MetadataKey.load(context.folder.path), context.registration.attribute(ZONE)
+            respond = answering(context.agent, names, context.stats, zone, key)
             door = Door(serves_strangers=True)  # tasks run as any user, and show their tokens
             await HttpServer(respond, context.log, LIMITS, door=door).serve(context.metadata_sockets)
 

@@ -18,6 +18,7 @@ import trio
 from agent.decide import sdk
 from agent.decide.model import NOTHING_GIVEN, PREPARATION, Given, LocalTask
 from agent.decide.volumes import Unfit
+from agent.host.metadata_tokens import token_of
 from agent.task_hooks import HookRunner
 from cluster import keys
 from cluster.records import ContainerDefinition, EnvironmentFile
@@ -160,9 +161,9 @@ def variables_of(local: LocalTask, name: str, of_image: Sequence[str] = ()) -> d
 
 
 def own_address(environment: Mapping[str, str], task: str, container: str) -> dict[str, str]:
-    """Return the variable that names a container's own metadata URL, out of what all of them have."""
-    root = environment.get(METADATA_URI)
-    return {METADATA_URI: f"{root}/{task}/{container}"} if root else {}
+    """Return the variable that names a container's own metadata URL, in place of the agent's ``URL#KEY``."""
+    root, _, key = environment.get(METADATA_URI, "").partition("#")
+    return {METADATA_URI: f"{root}/{task}~{token_of(key, task)}/{container}"} if root else {}
 
 
 def login_of(local: LocalTask, container: ContainerDefinition) -> dict[str, str] | None:

@@ -24,6 +24,7 @@ from agent.control.loop import Agent
 from agent.decide.lifecycle import states_of
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker.api import DockerApi, DockerError
+from agent.host.metadata_tokens import MetadataKey
 from agent.host.size import CPU_UNITS_A_CORE
 from agent.host.task_inputs import METADATA_URI
 from agent.serve.introspection import Names, status_now
@@ -51,7 +52,7 @@ Stats = Callable[[ContainerState], Awaitable[Mapping[str, Any] | None]]
 async def listen_for_tasks(
     folder: Path, host: str, log: FilteringBoundLogger, port_file: str
 ) -> tuple[list[trio.SocketListener], dict[str, str]]:
-    """Return a socket at ``host``, an IPv4 address, and what the environment of containers has of it.
+    """Return a socket at ``host``, an IPv4 address, and the environment for ``task_inputs.own_address``.
 
     The port stays through restarts of the agent, because containers that run were told of it. So each
     listener has a ``port_file`` of its own.
@@ -67,7 +68,7 @@ async def listen_for_tasks(
             continue
         port = sockets[0].socket.getsockname()[1]
         write_json(str(file), {"port": port})
-        return sockets, {METADATA_URI: f"http://{host}:{port}/{ROOT}"}
+        return sockets, {METADATA_URI: f"http://{host}:{port}/{ROOT}#{MetadataKey.load(folder).key}"}
     return [], {}
 
 
@@ -96,15 +97,18 @@ async def listen_at(host: str, port: int) -> trio.SocketListener:
     return trio.SocketListener(made)
 
 
-def answering(agent: Agent, names: Names, stats: Stats, zone: str | None) -> Respond:
+def answering(agent: Agent, names: Names, stats: Stats, zone: str | None, key: MetadataKey) -> Respond:
     """Return what answers the containers of an agent."""
     stats = _with_previous(stats)
 
     async def respond(request: Request) -> Reply:
-        if request.method not in ("GET", "HEAD"):
-            return text("only GET and HEAD", HTTPStatus.METHOD_NOT_ALLOWED)
         root, task, name, *what = [*request.path.strip("/").split("/"), "", ""]
         what = [each for each in what if each]
+        task, _, token = task.partition("~")
+        if not key.admits(task, token):
+            return text("forbidden: use the URL in ECS_CONTAINER_METADATA_URI_V4", HTTPStatus.FORBIDDEN)
+        if request.method not in ("GET", "HEAD"):
+            return text("only GET and HEAD", HTTPStatus.METHOD_NOT_ALLOWED)
         local = agent.local.get(task)
         if root != ROOT or local is None or name not in [each.name for each in local.containers]:
             return text("not found: use the URL in ECS_CONTAINER_METADATA_URI_V4", HTTPStatus.NOT_FOUND)
