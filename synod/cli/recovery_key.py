@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from journal.security.recovery import PREFIX, Envelope, RecoveryKey, RecoveryKeyInvalid
+from journal.util.files import is_file
 from synod.admin.backup_keys import recovered
 from synod.admin.recovery import notice, set_key
 from synod.cli.common import Target, target_options, with_journal
@@ -66,7 +67,7 @@ def recovered_keys(key_file: str, envelopes: list[Envelope]) -> Iterator[Path]:
 
 
 def _read(key_file: str) -> str:
-    if key_file.startswith(PREFIX) and not Path(key_file).is_file():
+    if key_file.startswith(PREFIX) and not is_file(Path(key_file)):
         raise misuse("--recovery-key takes a file or -, because other users can read a command line")
     if key_file == "-" and sys.stdin.isatty():
         return str(click.prompt("Recovery key", hide_input=True, err=True))
