@@ -34,7 +34,7 @@ def load_job(file: str, *, is_quiet: bool = False, **given: Any) -> Submission:
             source,
             _path_of(file) or str(Path.cwd() / "job"),
             Given(**given, directory=_working_directory(), variables=os.environ),
-            lambda note: is_quiet or warn(f"warning: {printable(note)}"),
+            lambda note: None if is_quiet else warn(f"warning: {printable(note)}"),
         )
 
 

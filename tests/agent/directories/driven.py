@@ -28,6 +28,7 @@ from cluster.records.jobs import Attempt, Dependency, Job, JobStatus, Outcome, S
 from cluster.records.tasks import JobTask, task_of
 from journal import sync
 from synod.local import LocalCluster
+from synod.local.commands import overridden
 from tests.dockerd import IMAGE
 from tests.support.paced import until
 
@@ -54,7 +55,7 @@ class Machines(LocalCluster):
         prefix = self.agent_prefix if name in self.options else ()
         own = self.options.get(name, ())
         command = [word for word in command if word != "--no-confine" or "--confine" not in own]
-        return [*prefix, *super()._command(name, [*command, *own])]
+        return [*prefix, *super()._command(name, overridden(command, own))]
 
 
 @contextmanager
