@@ -12,6 +12,8 @@ import trio
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker import DockerRuntime
 from agent.docker.restarts import STOPPED, UNSEEN
+from agent.docker.stopping import stop_all
+from agent.host.boots import read_stops
 from agent.net import probes
 from agent.task_hooks import STANDALONE
 from cluster.records import HealthCheck, HealthStatus, NetworkMode, PortMapping
@@ -88,6 +90,14 @@ async def test_probes_pass_while_the_engine_is_away_and_its_own_checks_resume(
         await runtime.signal(probed.id, "main", kill=True)
         await runtime.pauses.remove(probed)
         nursery.cancel_scope.cancel()
+
+
+async def test_a_stop_without_the_agent_is_noted_first(docker: Dockerd, tmp_path: Path) -> None:
+    async with unbridged(docker, tmp_path) as here:
+        local = await at_sigterm(here, runtime := here.agent(), "exit 0")
+        await trio.to_thread.run_sync(stop_all, docker.socket, "i-docker", 30.0, here.folder)
+        assert read_stops(here.folder) == {local.id: {"main"}}
+        assert (await runtime.inspect(local.id, "main")).exit_code == 0
 
 
 @pytest.fixture
