@@ -314,7 +314,7 @@ def test_what_a_lost_machine_had_is_computed_again_unless_it_was_shared(submit, 
     assert synod("instance", "activate", instances[ALSO_SHARING]).code == 0
     fetched = synod("job", "fetch", name, "make", "--to", "early")
     assert (fetched.code, Path("early/make/f").exists()) == ((3, False) if lost == ALONE else (0, True))
-    assert synod("instance", "remove", instances[lost]).code == 0
+    assert synod("instance", "remove", instances[lost], "--force").code == 0
     gate.touch()
     assert synod("job", "wait", name).code == 0
     assert outcomes(synod, name).count(("make", "SUCCEEDED")) == made
