@@ -19,7 +19,6 @@ from synod.cli.client import Json
 from synod.cli.environment import environment_options
 from synod.cli.failures import misuse
 from synod.cli.options import PORT, TIME, TaskMemory, option, options, pairs_option, pool_option, team_option
-from synod.cli.output import warn
 
 _HEALTH = {
     "health_interval": "interval",
@@ -246,7 +245,7 @@ def to_create(given: Json) -> Json:
 def routes_of(given: Json) -> list[Json]:
     """Return every combination of the repeatable options of ``routing``."""
     if "" in given["certificate"]:  # as from a shell's variable that is not set
-        warn("warning: --certificate is empty, so this route is not encrypted")
+        raise misuse("--certificate is empty: name a secret, or leave the option out for plaintext")
     names = ("host", "path", "certificate")
     combinations = product(*(given[name] or [None] for name in names))
     return [dict(zip(names, values, strict=True)) for values in dict.fromkeys(combinations)]
