@@ -54,6 +54,7 @@ async def describe_service(session: Session, *, cluster: str, name: str) -> Json
         if is_inactive(view)
         else [*view.rollout.warnings, *missing_roles(state, cluster, name)],
         "scaling": scaling_shown(state, cluster, name),
+        "refuses_exec": bool(view.service.refuses_exec),
     }
 
 

@@ -173,7 +173,7 @@ def apply(
     apply_project = partial(compose.apply_project, target, pull=pull, take_over=take_over)
     apply_apps = partial(_apply_apps, target, described, cluster, team)
     with api_client("ecs", target) as api:
-        there = _look(api, described)
+        there = _with_exec_as_it_is(target, described, _look(api, described))
         described = _without_scaled_counts(target, described, there)
         with validating(hint=UNCHANGED):
             steps = plan(described, there, team)
@@ -265,6 +265,17 @@ def _look(api: Any, described: Described) -> There:
             for each in answer["services"]:
                 services[cluster, each["serviceName"]] = each
     return There(definitions, services)
+
+
+def _with_exec_as_it_is(target: KeyTarget, described: Described, there: There) -> There:
+    """DescribeServices shows false also if that was never sent, so a file's false would be no change."""
+    services = dict(there.services)
+    for one in described.services:
+        now = services[one.cluster, one.name]
+        if now and now["status"] == "ACTIVE" and one.params.get("enableExecuteCommand") is False:
+            shown = call(target, SERVICE, "DescribeService", {"cluster": one.cluster, "name": one.name})
+            services[one.cluster, one.name] = {**now, "enableExecuteCommand": not shown.get("refuses_exec")}
+    return There(there.definitions, services)
 
 
 def _without_scaled_counts(target: KeyTarget, described: Described, there: There) -> Described:

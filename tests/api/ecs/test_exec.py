@@ -50,7 +50,8 @@ async def test_false_refuses_exec_where_it_was_sent(tmp_path, autojump_clock):
 
 @pytest.mark.slow
 def test_the_command_refuses_a_scheduled_task_and_a_batch_job(served, ecs):
-    family, before = define(ecs, "no-exec"), set(ecs.list_tasks()["taskArns"])
+    family = define(ecs, "no-exec", container={"command": ["sleep", "600"]})
+    before = set(ecs.list_tasks()["taskArns"])
     with (
         client_of("batch", served.endpoints[0]) as batch,
         client_of("scheduler", served.endpoints[0]) as timer,
