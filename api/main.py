@@ -30,6 +30,7 @@ from cluster.controller.program import run_watched
 from cluster.controller.runtime import Runtime
 from cluster.feed import SharedFeed, share
 from cluster.secrets.exposed import CHECK_EVERY_S, unsafe_projects
+from cluster.status import unenforced
 from journal.client import Journal
 from journal.collector import calm_the_collector
 from journal.http import Door, HttpServer, Limits, listeners
@@ -43,6 +44,7 @@ from journal.security.audit import AUDIT_LOG_PATH
 from journal.util.endpoints import endpoint_of
 from journal.util.lazy import dataclass
 
+UNENFORCED_SCAN_S = 30.0
 HEAD_BYTES_MAX = 64 * 1024
 BURST_S = 5
 """So many seconds' worth of a user's requests may come at once."""
@@ -251,11 +253,24 @@ async def _serve(process: Process) -> None:
         app.routes = routes(api, process.feed, stream, background)
         background.start_soon(live.run)
         background.start_soon(hub.run)
+        background.start_soon(_report_unenforced, live, watched.unsafe)
         if api.access is not None:
             listener, needed = sockets[0].socket.getsockname()[:2], app.gate.expects_tasks
             background.start_soon(presence.register, api.journal, listener, options.endpoints, needed, log)
         await server.serve(sockets, process.stop)
         background.cancel_scope.cancel()
+
+
+async def _report_unenforced(live: LiveState, unsafe: list[str]) -> None:
+    """Keep the protections that are not enforced among the process's ``unsafe`` settings."""
+    named: list[str] = []
+    while True:
+        others, accepted = [it for it in unsafe if it not in named], unenforced.accepted(live.state)
+        named = [*accepted, *unenforced.kept(live.state)]
+        unsafe[:] = [*others, *named]
+        with trio.move_on_after(UNENFORCED_SCAN_S):  # ``kept`` reads every service
+            while unenforced.accepted(live.state) == accepted:  # noqa: ASYNC110
+                await trio.sleep(1)
 
 
 def limits_of(settings: ApiSettings) -> Limits:

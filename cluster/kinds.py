@@ -178,6 +178,9 @@ class Kind(StrEnum):
     ACCOUNT = "account", Declaration(
         "account/<account setting>", "records.AccountSetting",
         "the default; a principal's own is at `/<digest>` below it")
+    ACCEPTANCE = "acceptance", Declaration(
+        "unenforced/<protection>", "records.protections.Acceptance",
+        "an operator has accepted that this protection is not enforced", reset=False)
 
     # Jobs, and teams that share a cluster
     JOB = "job", Declaration(

@@ -11,7 +11,7 @@ from typing import Any
 
 from api import ecs
 from api.aws import model, shapes
-from api.aws.parameters import check_declared
+from api.aws.parameters import Unenforced, check_declared
 from api.core import calls
 from api.ecs import present, present_services
 from api.ecs.amended import Require
@@ -52,18 +52,19 @@ class Rehearsal:
         self.call = _OnCopy(**{each.name: getattr(call, each.name) for each in fields(call)}, copy=self.state)
         self.require, self.dry_run = require, dry_run
 
-    def check(self, operation: str, params: Json) -> dict[str, str]:
-        """Check parameters as the API does; return its warnings."""
+    def check(self, operation: str, params: Json) -> list[Unenforced]:
+        """Check parameters as the API does; return those that are not enforced."""
         shape = model.load("ecs").operations[operation].input
         shapes.check(shape, params)
         return check_declared(ecs.HANDLERS[operation], shape, params)
 
     async def allowed(self, operation: str, params: Json) -> Call:
         """Return a call, once its parameters are valid and the caller may make it."""
-        warnings = self.check(operation, params)
-        call = replace(self.call, operation=operation, params=params, warnings=warnings)
+        unenforced = self.check(operation, params)
+        call = replace(self.call, operation=operation, params=params, warnings={})
         if operation.startswith("Describe") or not self.dry_run:
             await self.require(list(RIGHTS[operation](call)))
+        await call.check_unenforced(ecs.HANDLERS[operation], unenforced)
         return call
 
     async def describe_definition(self, family: str) -> Json | None:

@@ -14,6 +14,7 @@ from api.cloudwatch.alarm_rights import may_describe
 from api.stream.alarms import alarm_arn
 from cluster.autoscaling.scaling import Scaled, alarms_by_service, policy_arn, policy_at
 from cluster.records.alarms import Alarm
+from cluster.records.protections import Protection
 from cluster.records.scaling import POLICIES_MAX, Adjustment, Policy, Scaling, Step, Steps
 
 STEPS, TRACKING = "StepScalingPolicyConfiguration", "TargetTrackingScalingPolicyConfiguration"
@@ -41,13 +42,14 @@ async def put_scaling_policy(call: Call) -> Mapping[str, Any]:
             new = replace(old, steps=_steps(call.get(STEPS)), tracking=None)
         else:
             new = replace(old, steps=None, tracking=tracking.read(call.get(TRACKING), old.tracking))
+        label = new.tracking.resource_label if new.tracking else ""
+        if label and label.split("/")[-2] not in call.state.target_groups:
+            is_stored = old.tracking is not None and old.tracking.resource_label == label
+            call.unenforced(Protection.UNKNOWN_TARGET_GROUPS, "ResourceLabel", is_stored=is_stored)
         policies = lookup.with_part(scaling.policies, new, POLICIES_MAX, "scaling policies")
         return replace(scaling, policies=policies)
 
     target = await lookup.change(call, put)
-    label = (call.get(TRACKING, {}).get(tracking.PREDEFINED) or {}).get("ResourceLabel")
-    if label and label.split("/")[-2] not in call.state.target_groups:
-        call.warnings["ResourceLabel"] = "names no target group; until that exists, no task is removed"
     return _links(call, target, name, alarms_by_service(call.state))
 
 

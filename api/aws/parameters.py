@@ -20,11 +20,12 @@ of all. Names that an older botocore lacks do no harm: ``shapes.check`` refuses 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from api.aws.errors import invalid
+from cluster.records.protections import Protection
 
 
 class Exemption(NamedTuple):
@@ -33,8 +34,34 @@ class Exemption(NamedTuple):
     kind: str
     """``stored``, ``ignored``, ``unenforced`` or ``refused``: see ``acts_on``."""
     reason: str = ""
-    warns: Callable[[Any], bool] = lambda value: bool(value) and value != "DISABLED"
-    """Of ``unenforced``: whether to warn of a value. By default, if it turns the protection on."""
+    """Of ``unenforced``: the ``Protection``."""
+    harmless: tuple[object, ...] = ("DISABLED",)
+    """Of ``unenforced``: the values that ask for nothing, besides empty ones. A list may consist of them."""
+
+
+class Unenforced(NamedTuple):
+    """A part of a request that asks for a protection which Synod cannot give."""
+
+    path: str
+    protection: Protection
+    value: Any
+
+    def is_in(self, params: Mapping[str, Any]) -> bool:
+        """Say whether other parameters have the same value there, at any place in their lists."""
+        values: list[Any] = [params]
+        for name in re.sub(r"\[\d+\]", "", self.path).split("."):
+            items = (item for value in values for item in (value if isinstance(value, list) else [value]))
+            values = [item[name] for item in items if isinstance(item, Mapping) and name in item]
+        return self.value in values
+
+
+def unless(protection: Protection, *harmless: object) -> Exemption:
+    """Return an entry of ``unenforced`` for a parameter of which some values ask for nothing."""
+    return Exemption("unenforced", protection, harmless)
+
+
+Stored = Callable[[Any], Awaitable[Mapping[str, Any]]]
+"""Takes a call, and returns the present settings of the resource that it changes, as its parameters."""
 
 
 Declared = dict[str, "Declared | Exemption"]
@@ -47,7 +74,8 @@ def acts_on[H: Callable[..., Any]](
     serves: str = "",
     stored: str = "",
     ignored: Mapping[str, str] | None = None,
-    unenforced: Mapping[str, str | Exemption] | None = None,
+    unenforced: Mapping[str, Protection | Exemption] | None = None,
+    present: Stored | None = None,
     refused: str = "",
 ) -> Callable[[H], H]:
     """Declare a handler's parameters. A wrapper keeps the declaration with ``functools.wraps``.
@@ -55,8 +83,8 @@ def acts_on[H: Callable[..., Any]](
     ``names`` take effect. The exemptions are listed in the manual, and are never for a filter, an order or
     a protection: ``stored`` are kept and returned, and do nothing else; ``ignored`` have no meaning here,
     each for the reason given; ``refused`` are those that the handler rejects with a message of its own.
-    ``unenforced`` are protections that an earlier release accepted and that Synod cannot give, each with what
-    to do instead, or a whole ``Exemption``. A call that asks for one succeeds with a warning.
+    ``unenforced`` ask for a protection that Synod cannot give. Such a call is refused, unless an operator has
+    accepted that protection, or ``present`` shows that the resource has the same value already.
     """
     declared: Declared = {}
     groups: list[tuple[str, Exemption | None]] = [
@@ -65,8 +93,8 @@ def acts_on[H: Callable[..., Any]](
         (refused, Exemption("refused")),
         *((text, Exemption("ignored", reason)) for text, reason in (ignored or {}).items()),
         *(
-            (text, Exemption("unenforced", advice) if isinstance(advice, str) else advice)
-            for text, advice in (unenforced or {}).items()
+            (text, entry if isinstance(entry, Exemption) else Exemption("unenforced", entry))
+            for text, entry in (unenforced or {}).items()
         ),
     ]
     for text, exemption in groups:
@@ -81,7 +109,7 @@ def acts_on[H: Callable[..., Any]](
 
     def declare(handler: H) -> H:
         operations = serves.split() or [handler.__name__.title().replace("_", "")]
-        vars(handler).update(parameters=declared, operations=operations)
+        vars(handler).update(parameters=declared, operations=operations, present=present)
         return handler
 
     return declare
@@ -89,6 +117,10 @@ def acts_on[H: Callable[..., Any]](
 
 def declared_by(handler: Callable[..., Any]) -> Declared | None:
     return getattr(handler, "parameters", None)
+
+
+def present_of(handler: Callable[..., Any]) -> Stored | None:
+    return getattr(handler, "present", None)
 
 
 def handlers_in(*modules: ModuleType) -> dict[str, Any]:
@@ -132,18 +164,20 @@ def _without_effect(
                 yield path, inner, item
 
 
-def check_declared(handler: Callable[..., Any], shape: Any, params: Mapping[str, Any]) -> dict[str, str]:
-    """Return a warning by path for each protection that is not enforced. Raise for what is not declared.
+def check_declared(handler: Callable[..., Any], shape: Any, params: Mapping[str, Any]) -> list[Unenforced]:
+    """Return the parts that ask for a protection which is not enforced. Raise for what is not declared.
 
     A test makes declarations mandatory in Synod. Handlers written against release 0.2.0 have none.
     """
-    declared, warnings = declared_by(handler), {}
+    declared, asked = declared_by(handler), []
     for path, exemption, value in () if declared is None else _without_effect(declared, shape, params):
         if exemption is None:
             raise invalid(f"The parameter {path} is not supported by this version of Synod.")
-        if exemption.kind == "unenforced" and exemption.warns(value):
-            warnings[path] = f"is not enforced: {exemption.reason}"
-    return warnings
+        items = value if isinstance(value, list) else [value]
+        if exemption.kind == "unenforced" and any(item and item not in exemption.harmless for item in items):
+            assert isinstance(exemption.reason, Protection)
+            asked.append(Unenforced(path, exemption.reason, value))
+    return asked
 
 
 def _paths(text: str) -> Iterator[list[str]]:

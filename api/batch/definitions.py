@@ -22,6 +22,7 @@ from cluster.kinds import Kind
 from cluster.offers.common import put_if
 from cluster.records import DefinitionStatus
 from cluster.records.batch import JobDefinition, JobSettings
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 from journal.offers import Offer
 
@@ -62,6 +63,11 @@ def log_group_for(call: Call, name: str) -> str:
     return f"/ecs/{team if call.get(SHORT_NAME) else name}"  # engines have a name for each task
 
 
+async def _latest(call: Call) -> Json:
+    revisions = find.revisions(call.state, call.get("jobDefinitionName"))
+    return {"containerProperties": revisions[-1].record.container_properties} if revisions else {}
+
+
 @acts_on(
     f"jobDefinitionName type containerProperties({_CONTAINER}) {SETTINGS} schedulingPriority tags"
     " platformCapabilities",
@@ -70,9 +76,8 @@ def log_group_for(call: Call, name: str) -> str:
         "containerProperties.networkConfiguration": "jobs have no public addresses",
         _MOUNT_PORTS: "the operator mounts file systems on the machine, with the options they need",
     },
-    unenforced={
-        _MOUNT_OPTIONS: "tasks use the machine's own mount; mount it with TLS and credentials",
-    },
+    unenforced={_MOUNT_OPTIONS: Protection.MOUNT_SECURITY},
+    present=_latest,
     refused=f"{' '.join(_REFUSED)} containerProperties.instanceType",
 )
 async def register_job_definition(call: Call) -> Json:

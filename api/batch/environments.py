@@ -14,7 +14,7 @@ from typing import Any
 from api.auth.policy.charging import on_work
 from api.aws import tags
 from api.aws.errors import ApiError, invalid
-from api.aws.parameters import acts_on
+from api.aws.parameters import acts_on, unless
 from api.batch import find
 from api.batch.arns import ENVIRONMENT, check_new_name
 from api.batch.calls import Call, among, as_ecs, check_room
@@ -22,7 +22,7 @@ from api.batch.checks import Json, record_of, refuse, unsupported
 from api.batch.containers import UNITS_PER_VCPU
 from api.core.calls import commits
 from api.ecs import clusters
-from api.ecs.security_groups import PARAMETER, check_references, membership_for, with_kept
+from api.ecs.security_groups import PARAMETER, check_references, membership_for, require_known, with_kept
 from cluster import keys, offers
 from cluster.kinds import Kind
 from cluster.offers.common import delete_if, put_if
@@ -30,6 +30,7 @@ from cluster.offers.shares import set_share
 from cluster.records import Cluster, ClusterStatus, InstanceStatus, TaskDefinition
 from cluster.records.batch import ComputeEnvironment, ComputeResources, share_name
 from cluster.records.memberships import Membership
+from cluster.records.protections import Protection
 from cluster.records.shares import Share
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, prefix_range
@@ -40,16 +41,29 @@ ENVIRONMENT_BYTES_MAX = 32_768
 _GROUPS = "computeResources.securityGroupIds"
 _HEALTHY = "ComputeEnvironment Healthy"
 _REFUSED = {"eksConfiguration": "there is no EKS", "context": "it is reserved by AWS"}
-_MACHINES = """computeResources(minvCpus desiredvCpus instanceTypes allocationStrategy bidPercentage imageId
-    ec2Configuration launchTemplate ec2KeyPair placementGroup scalingPolicy updateToLatestImageVersion)"""
+_MACHINES = "computeResources(imageId ec2Configuration.imageIdOverride launchTemplate placementGroup)"
+
+
+async def _present(call: Call) -> Json:
+    if call.get("computeEnvironment") is None:
+        return {}
+    resources = find.require_environment(call.state, call.get("computeEnvironment"))[1].record.resources
+    return {"computeResources": resources.to_map()} if resources else {}
+
 
 _parameters = acts_on(
     """computeEnvironmentName computeEnvironment type state tags
     computeResources(type maxvCpus subnets securityGroupIds)""",
     stored="""serviceRole unmanagedvCpus updatePolicy.jobExecutionTimeoutMinutes
-    computeResources(instanceRole spotIamFleetRole tags capacityTags)""",
+    computeResources(instanceRole spotIamFleetRole tags capacityTags minvCpus desiredvCpus allocationStrategy
+        bidPercentage ec2KeyPair scalingPolicy updateToLatestImageVersion
+        ec2Configuration(imageType batchImageStatus imageKubernetesVersion))""",
     ignored={"ecsSettings": "every cluster has metrics"},
-    unenforced={_MACHINES: "the pool and its provider decide on machines; see `synod pool show`"},
+    unenforced={
+        _MACHINES: Protection.BATCH_MACHINES,
+        "computeResources.instanceTypes": unless(Protection.BATCH_MACHINES, "optimal", "default_x86_64"),
+    },
+    present=_present,
     refused=f"""{" ".join(_REFUSED)} updatePolicy.terminateJobsOnUpdate
     computeResources.managedInstancesProvider""",
 )
@@ -73,7 +87,9 @@ async def create_compute_environment(call: Call) -> Json:
     if (call.get("type") == "MANAGED") != bool(call.get("computeResources")):
         raise invalid("computeResources is required for the type MANAGED, and not allowed for UNMANAGED.")
     cluster = cluster_for(call, name)
-    new = ComputeEnvironment(name=name, cluster=cluster, tags=tags.merge({}, call.get("tags", {})))
+    new = ComputeEnvironment(
+        name=name, cluster=cluster, tags=tags.merge({}, call.get("tags", {})), is_strict=True
+    )
 
     def decide(state: ClusterState) -> Offer:
         check_room(call, Kind.COMPUTE_ENVIRONMENT, name, ENVIRONMENTS_MAX)
@@ -117,13 +133,16 @@ def _changed(call: Call, state: ClusterState, before: ComputeEnvironment) -> Com
     if given := call.get("computeResources"):
         resources = _resources(before, given)
         record = replace(record, resources=resources)
+        stored_groups = before.resources.security_group_ids if before.resources else ()
         if record.is_fargate:
             named = given.get("securityGroupIds") or (), given.get("subnets") or ()
             kept = resources.security_group_ids, resources.subnets
             check_references(call, state, "securityGroupIds", *with_kept(state, *named, *kept))
+            require_known(state, "securityGroupIds", named[0], stored_groups)
         record = replace(record, membership=membership_in(call, state, record))
         if given.get("securityGroupIds") and not record.is_fargate:
-            call.warnings[_GROUPS] = "is not enforced: security groups restrict only Fargate jobs"
+            is_stored = {*given["securityGroupIds"]} <= {*stored_groups}
+            call.unenforced(Protection.BATCH_SECURITY_GROUPS, _GROUPS, is_stored=is_stored)
     if len(record.pack()) > ENVIRONMENT_BYTES_MAX:
         raise invalid(f"A compute environment takes at most {ENVIRONMENT_BYTES_MAX} bytes.")
     return record

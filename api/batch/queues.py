@@ -16,6 +16,7 @@ from api.core.calls import commits
 from cluster.kinds import Kind
 from cluster.offers.common import delete_if, put_if
 from cluster.records.batch import JobQueue, QueueEnvironment, TimeLimit
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 from journal.offers import Offer
 from journal.types import Revision
@@ -78,7 +79,7 @@ def _put(call: Call, state: ClusterState, name: str, queue: JobQueue, revision: 
         queue = replace(queue, scheduling_policy=policy)
         conditions.append((Kind.SCHEDULING_POLICY.key(policy), at.revision))
     if call.get("computeEnvironmentOrder"):
-        queue = queue.on(*_environments(call, state))
+        queue = queue.on(*_environments(call, state, queue))
         for used in (it.runs_in for it in queue.choices):
             created = state.records(Kind.COMPUTE_ENVIRONMENT).get(used)
             conditions.append(
@@ -89,7 +90,7 @@ def _put(call: Call, state: ClusterState, name: str, queue: JobQueue, revision: 
     return put_if(Kind.JOB_QUEUE.key(name), revision, queue, f"{call.operation} {name}", *conditions)
 
 
-def _environments(call: Call, state: ClusterState) -> list[QueueEnvironment]:
+def _environments(call: Call, state: ClusterState, stored: JobQueue) -> list[QueueEnvironment]:
     """Return those of the call, as it lists them. Raises ``ApiError``."""
     entries: dict[str, QueueEnvironment] = {}
     are_fargate = set()
@@ -107,9 +108,9 @@ def _environments(call: Call, state: ClusterState) -> list[QueueEnvironment]:
         are_fargate.add(created is not None and created.record.is_fargate)
     if len(are_fargate) > 1:
         raise invalid("computeEnvironmentOrder cannot mix Fargate environments with others.")
-    if len({it.cluster for it in entries.values()}) > 1:
-        why = "jobs wait for a busy environment if the next one is in another cluster"
-        call.warnings["computeEnvironmentOrder"] = f"does not add up maxvCpus: {why}"
+    if len(clusters := {it.cluster for it in entries.values()}) > 1:
+        is_stored = clusters <= {it.cluster for it in stored.choices}
+        call.unenforced(Protection.BATCH_CAPACITY, "computeEnvironmentOrder", is_stored=is_stored)
     return list(entries.values())
 
 

@@ -36,6 +36,7 @@ from cluster.records.batch import (
     RetryStrategy,
 )
 from cluster.records.jobs import Dependency, Job, Outcome, RetryRule, Step
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 from journal.offers import Offer
 
@@ -222,7 +223,8 @@ def _payer_in(call: Call, environment: ComputeEnvironment, payer: Payer) -> Paye
     if not environment.enabled:
         raise invalid(f"Compute environment {environment.name} is DISABLED.")
     if environment.resources:
-        call.warnings["maxvCpus"] = f"is not enforced: the job counts against the quota of team {payer.team}"
+        what = f"maxvCpus, for a job of team {payer.team},"
+        call.unenforced(Protection.BATCH_CAPACITY, what, is_stored=not environment.is_strict)
     return payer
 
 

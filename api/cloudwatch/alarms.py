@@ -28,6 +28,7 @@ from api.cloudwatch.alarm_rules import SETTLE_S
 from api.cloudwatch.forms import METRIC, QUERY, read_metric
 from api.core.calls import Call, commits
 from api.core.quotas import share_refusal
+from api.core.unenforced import require_accepted
 from cluster.arn import Arn, unscoped
 from cluster.autoscaling import alarms
 from cluster.autoscaling.alarms import AlarmView, AnyView, CompositeView
@@ -35,12 +36,12 @@ from cluster.autoscaling.composites import with_descendants
 from cluster.autoscaling.scaling import policy_at, policy_in, scaled
 from cluster.kinds import Kind
 from cluster.records.alarms import BUILT_IN, Alarm, AlarmState, BaseAlarm, CompositeAlarm, StateValue
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 from cluster.update import SetAside
 from journal.offers import Offer, prefix_range
 
 ALARMS_MAX, COMPOSITES_MAX = 1_000, 200
-NO_SNS = "are not performed: there is no SNS; send the alarm's events to a target with an event rule"
 
 
 @acts_on(
@@ -55,8 +56,13 @@ async def put_metric_alarm(call: Call[Arns]) -> None:
     from cluster.measure.catalog import why_never
 
     new = read_alarm(call.params)
-    if never := next(filter(None, map(why_never, new.metrics)), None):
-        call.warnings["The alarm's metric"] = f"will never have data: {never}"
+    old = _find(call.state, new.name)
+    stored = list(old.alarm.metrics) if old and isinstance(old.alarm, Alarm) else []
+    for metric in new.metrics:
+        if never := why_never(metric):
+            if metric not in stored:
+                require_accepted(call.state, Protection.ALARM_METRICS, f"The alarm ({never})")
+            call.warnings["The alarm's metric"] = f"will never have data: {never}"
     await call.commit(partial(_put, call, new))
 
 
@@ -108,7 +114,9 @@ def _check_actions(call: Call[Arns], state: ClusterState, alarm: BaseAlarm, befo
     """Raise ``ApiError`` for an action that would do nothing, unless the alarm had it ``before``."""
     for action in alarm.all_actions:
         if (arn := Arn.parse(action)) and arn.service == "sns":
-            call.warnings["Actions that name a topic"] = NO_SNS
+            call.unenforced(
+                Protection.ALARM_ACTIONS, f"The action {shortened(action)}", is_stored=action in before
+            )
             continue
         if isinstance(alarm, CompositeAlarm):
             raise refused(f"The action {shortened(action)} is not supported for a composite alarm.")

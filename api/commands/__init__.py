@@ -73,6 +73,7 @@ OPERATIONS = {
         "routes": ("ListRoutes",),
         "expose": ("ExposeService",),
         "certificates": ("ConfigureAcme",),
+        "unenforced": ("ListUnenforced", "PutUnenforced"),
     }.items()
     for operation in operations
 }

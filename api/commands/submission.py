@@ -24,6 +24,7 @@ from api.aws.parameters import check_declared
 from api.commands.job_fit import never_fits
 from api.commands.quotas import check_no_follower, check_room_for_share
 from api.commands.session import Misused, Rejected, Session, validating
+from api.core.unenforced import require_accepted
 from api.ecs import definitions, rights, run_task
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
@@ -341,10 +342,11 @@ class _Checker:
         shapes.check(shape, params)
         if unknown := params.keys() - shape.members.keys():
             raise Misused(f"unknown field {min(unknown)[:60]}")
-        for path, warning in check_declared(handler, shape, params).items():
+        for path, protection, _ in check_declared(handler, shape, params):
+            require_accepted(self._context.state, protection, path)
             if path not in self._warned:
                 self._warned.add(path)
-                self._session.note(f"synod: {path} {warning}")
+                self._session.note(f"synod: {path} is not enforced: {protection.why}")
         return replace(self._context, operation=operation, params=params, service="ecs")
 
     async def _require(self, needs: Iterable[Need]) -> None:

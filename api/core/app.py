@@ -306,8 +306,8 @@ class App:
         handler = service.handlers.get(operation.name)
         if handler is None:
             raise _not_served(model, operation)
-        warnings = check_declared(handler, operation.input, params) if operation.input is not None else {}
-        if service.reads_state and not settings.local_reads:
+        unenforced = check_declared(handler, operation.input, params) if operation.input is not None else []
+        if (service.reads_state or unenforced) and not settings.local_reads:
             await self.api.live.latest()
         call = Call(
             api=self._api_of(who),
@@ -321,7 +321,6 @@ class App:
             who=who,
             service=service.name,
             builtin=self._builtin,
-            warnings=warnings,
         )
         if service.rewrite is not None:
             call = replace(call, params=service.rewrite(call))
@@ -335,6 +334,7 @@ class App:
             if spend:
                 await self.gate.spend(request, who, operation)
         try:
+            await call.check_unenforced(handler, unenforced)
             said = await handler(call) or {}
         except VaultClosed as error:  # no retry can help
             raise errors.invalid(

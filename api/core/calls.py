@@ -22,14 +22,17 @@ from api.auth.policy.teams import NO_TEAMS, Teams
 from api.aws import pages
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, contended, invalid, server
+from api.aws.parameters import Unenforced, present_of
 from api.core.live import LiveState
 from api.core.queues import Queues
 from api.core.quotas import Tally
 from api.core.settings import ApiSettings
+from api.core.unenforced import require_accepted
 from cluster import update
 from cluster.access.upgrades import needs_upgrade, with_advice
 from cluster.codec import Record
 from cluster.controller import Controller
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
@@ -150,6 +153,23 @@ class Call[A: Arns]:
     def principal(self) -> str:
         """The ARN of who calls."""
         return self.who.arn(self.arns.account)
+
+    def unenforced(self, protection: Protection, what: str, *, is_stored: bool = False) -> None:
+        """Refuse a protection that Synod cannot give, or warn if an operator has accepted it.
+
+        ``what``: the part of the call that asks for it. ``is_stored``: whether the resource has it already,
+        which must not keep that from being changed in other respects. Raises ``ApiError``.
+        """
+        if not (is_stored or self.is_delivery):
+            require_accepted(self.state, protection, what)
+        self.warnings[what] = f"is not enforced: {protection.why}"
+
+    async def check_unenforced(self, handler: Callable[..., Any], asked: Sequence[Unenforced]) -> None:
+        """The same for what ``check_declared`` has returned for a handler."""
+        read_present = present_of(handler)
+        present = await read_present(self) if asked and read_present else {}
+        for each in asked:
+            self.unenforced(each.protection, each.path, is_stored=each.is_in(present))
 
     def now(self) -> float:
         return self.api.wall()

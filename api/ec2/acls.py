@@ -1,7 +1,7 @@
 """Network ACLs: each VPC has one, which allows everything. A rule that would restrict is refused.
 
-Terraform adopts that ACL by deleting all its rules, and then creates its own. So a deletion succeeds. But
-traffic still passes, and a direction without a rule for IPv4 is described with one.
+Terraform adopts that ACL by deleting all its rules, and then creates its own. So an operator can accept
+deletions. Traffic still passes, and a direction without a rule for IPv4 is described with one.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from api.core.calls import Call
 from api.ec2.changes import Change, changes
 from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
 from api.ec2.network import ACL, SUBNET, Answer, Network
+from cluster.records.protections import Protection
 from cluster.records.vpcs import ALL_PROTOCOLS, EVERYWHERE, AclRule, NetworkAcl, Subnet, derived_id
 
 RULES_MAX = 40
@@ -63,7 +64,7 @@ def put_network_acl_entry(call: Call[Any], network: Network) -> Change:
 def delete_network_acl_entry(call: Call[Any], network: Network) -> Change:
     acl = network.get(ACL, call.get("NetworkAclId"))
     _require_rule(call, acl)
-    call.warnings["Deleting a rule"] = "closes nothing: a network ACL allows everything; use a security group"
+    call.unenforced(Protection.VPC_ISOLATION, "Deleting a rule")
     return Change([replace(acl, rules=_others(call, acl))])
 
 

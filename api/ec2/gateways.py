@@ -13,6 +13,7 @@ from api.ec2.changes import TAG_SPECIFICATIONS, Change, changes, in_use, new_fie
 from api.ec2.defaults import DEFAULT_GATEWAY
 from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
 from api.ec2.network import GATEWAY, TABLE, VPC, Answer, Network, required
+from cluster.records.protections import Protection
 from cluster.records.vpcs import InternetGateway, RouteTable
 
 _FILTERS = {
@@ -21,7 +22,6 @@ _FILTERS = {
     "attachment.vpc-id": "Attachments.VpcId",
     "attachment.state": "Attachments.State",
 }
-STILL_OPEN = "does not isolate tasks: they go out through their machine; use a security group's egress rules"
 
 
 @acts_on(f"DryRun {TAG_SPECIFICATIONS}")
@@ -49,7 +49,7 @@ def detach_internet_gateway(call: Call[Any], network: Network) -> Change:
         raise ApiError("Gateway.NotAttached", f"{gateway.id} is not attached to {shortened(vpc_id)}")
     if gateway.id == DEFAULT_GATEWAY.id:
         raise permanent(gateway)
-    call.warnings["Detaching a gateway"] = STILL_OPEN
+    call.unenforced(Protection.VPC_ISOLATION, "Detaching a gateway")
     return Change([replace(gateway, vpc_id=""), *without_routes_to(network, gateway.id)])
 
 

@@ -12,10 +12,11 @@ from api.aws.errors import ApiError, unsupported
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.ec2.changes import TAG_SPECIFICATIONS, Change, changes, new_fields
-from api.ec2.gateways import STILL_OPEN, without_routes_to
+from api.ec2.gateways import without_routes_to
 from api.ec2.listings import chosen, listing, owned
 from api.ec2.network import ADDRESS, NAT, SUBNET, Answer, Network, required
 from api.ec2.users import check_readable
+from cluster.records.protections import Protection
 from cluster.records.vpcs import Address, NatGateway, derived_id
 
 _ADDRESS_FILTERS = {"allocation-id": "AllocationId", "domain": "Domain"}
@@ -97,7 +98,7 @@ def create_nat_gateway(call: Call[Any], network: Network) -> Change:
 @changes
 def delete_nat_gateway(call: Call[Any], network: Network) -> Change:
     gateway = network.get(NAT, call.get("NatGatewayId"))
-    call.warnings["Deleting a gateway"] = STILL_OPEN
+    call.unenforced(Protection.VPC_ISOLATION, "Deleting a gateway")
     return Change(without_routes_to(network, gateway.id), {"NatGatewayId": gateway.id}, delete=[gateway])
 
 

@@ -11,9 +11,9 @@ from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.ec2.changes import TAG_SPECIFICATIONS, Change, changes, in_use, new_fields, permanent
 from api.ec2.defaults import main_table
-from api.ec2.gateways import STILL_OPEN
 from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
 from api.ec2.network import GATEWAY, NAT, SUBNET, TABLE, VPC, Answer, Network, required
+from cluster.records.protections import Protection
 from cluster.records.vpcs import DEFAULT_VPC, EVERYWHERE, RouteTable, derived_id
 
 _FILTERS = {
@@ -89,7 +89,7 @@ def delete_route(call: Call[Any], network: Network) -> Change:
         raise ApiError(
             "InvalidRoute.NotFound", f"No route to {shortened(destination)} was added to {table.id}"
         )
-    call.warnings["Deleting a route"] = STILL_OPEN
+    call.unenforced(Protection.VPC_ISOLATION, "Deleting a route")
     return Change([replace(table, gateway_id="")])
 
 
@@ -126,7 +126,7 @@ def _table_for(call: Call[Any], network: Network, vpc_id: str) -> RouteTable:
     if table.vpc_id != vpc_id:
         raise invalid(f"{table.id} belongs to {table.vpc_id}, not to {vpc_id}.")
     if not table.gateway_id:
-        call.warnings["A table without a default route"] = STILL_OPEN
+        call.unenforced(Protection.VPC_ISOLATION, "A table without a default route")
     return table
 
 

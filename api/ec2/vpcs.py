@@ -17,6 +17,7 @@ from api.ec2.filters import refuse_dry_run
 from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
 from api.ec2.network import IN_VPC, TYPES, VPC, Answer, Network, required
 from api.ec2.users import check_readable, check_unused
+from cluster.records.protections import Protection
 from cluster.records.vpcs import DEFAULT_VPC, Vpc, default_group, derived_id
 
 BITS_MIN, BITS_MAX = 16, 28
@@ -43,6 +44,7 @@ _FILTERS = {
 )
 @changes
 def create_vpc(call: Call[Any], network: Network) -> Change:
+    call.unenforced(Protection.VPC_ISOLATION, "A VPC's isolation")
     if call.get("InstanceTenancy", "default") != "default":
         raise unsupported("An InstanceTenancy other than default is not supported.")
     block = str(read_block(call, "InvalidVpc.Range"))

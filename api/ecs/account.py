@@ -10,6 +10,7 @@ from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from cluster import offers
 from cluster.records import AccountSetting
+from cluster.records.protections import Protection
 
 PAGE_MAX = 10
 DEFAULTS = {
@@ -33,6 +34,7 @@ ALLOWED = {
     "tagResourceAuthorization": ("on", "off"),
 }
 PRINCIPAL_CHARACTERS_MAX = 2_048
+_PROTECTIONS = ("fargateFIPSMode", "guardDutyActivate", "tagResourceAuthorization")
 
 
 @acts_on("name value principalArn", serves="PutAccountSetting PutAccountSettingDefault")
@@ -40,6 +42,8 @@ async def put_account_setting(call: Call) -> Mapping[str, Any]:
     name, value = call.get("name"), call.get("value")
     principal = _principal(call) if call.operation == "PutAccountSetting" else ""
     check_setting(name, value)
+    if name in _PROTECTIONS and value != DEFAULTS[name]:
+        call.unenforced(Protection.ACCOUNT_SETTINGS, name, is_stored=_own(call, name, principal) == value)
     if _own(call, name, principal) != value:
         setting = AccountSetting(name=name, value=value, principal_arn=principal)
         await call.commit(lambda _: offers.put_account_setting(setting))

@@ -10,7 +10,6 @@ from api.auth.policy.charging import check_trigger, stored_payer
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid
 from api.aws.model import load
-from api.aws.parameters import Exemption
 from api.aws.protocols import json
 from api.aws.shapes import check
 from api.core import calls
@@ -36,14 +35,7 @@ ECS_PARAMETERS_STORED = """
     NetworkConfiguration.awsvpcConfiguration.AssignPublicIp
     PlatformVersion ReferenceId
 """
-NO_ROLE = Exemption(
-    "unenforced",
-    "no role is assumed; limit the author, who needs the permissions of the target's action",
-    lambda _: False,  # AWS requires it in most calls
-)
-TARGET_UNENFORCED: Mapping[str, str | Exemption] = {
-    "RoleArn": NO_ROLE,
-}
+NO_ROLE = "a target performs only its one action, for which its author needs the permissions"
 
 _RENAMED = {"TaskDefinitionArn": "taskDefinition", "TaskCount": "count"}
 
@@ -54,12 +46,13 @@ def run_of(
     started_by: str,
     rule: Rule | None = None,
     earlier: Membership | None = None,
+    stored_network: Mapping[str, Any] | None = None,
 ) -> tuple[str, QueuedRun]:
     """Return the cluster of a target (``Arn``, ``EcsParameters``, ``Input``), and what to queue there.
 
     A task definition without a revision stays without one. A target of a stored ``rule`` is charged as
-    when it was put, whoever the caller is. ``earlier``: of the target that this one replaces.
-    Raises ``ApiError``.
+    when it was put, whoever the caller is. ``earlier``, ``stored_network``: of the target that this one
+    replaces. Raises ``ApiError``.
     """
     try:
         run = _as_run_task(call, target)
@@ -69,7 +62,7 @@ def run_of(
             stored = rule.payers.get(target["Id"], TargetPayer())
             run, earlier = replace(run, is_delivery=True), stored.membership
             payer = stored_payer(call.state, cluster, stored.team, stored.confined)
-        _, task = wanted_task(run, call.state, payer, earlier)
+        _, task = wanted_task(run, call.state, payer, earlier, stored_network)
         if warning := call.warnings.pop(PARAMETER, ""):
             call.warnings["EcsParameters.NetworkConfiguration.awsvpcConfiguration.SecurityGroups"] = warning
         if not 1 <= run.get("count", 1) <= COUNT_MAX:

@@ -6,10 +6,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from api.auth.policy.needs import Need
+from api.core.unenforced import require_accepted
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
 from cluster.network.targets import group_of_arn, used_groups
 from cluster.records import LoadBalancer, NetworkMode, TargetType, TaskDefinition
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 
 GROUPS_MAX = 5
@@ -23,10 +25,13 @@ def check_groups(
 ) -> None:
     """Raise ``ApiError`` where a service's tasks would get no requests by the entries that are new.
 
-    Where there is no load balancer at all they are only kept, as in the first release: files that were
-    written for AWS name groups that exist there.
+    While there is no load balancer at all, an operator can have them stored: files that were written for AWS
+    name groups that exist there.
     """
     if not state.balancers:
+        for entry in (entry for entry in entries if entry not in known):
+            name = entry.target_group_arn or entry.load_balancer_name
+            require_accepted(state, Protection.UNKNOWN_TARGET_GROUPS, f"loadBalancers {name[:200]!r}")
         return
     if len(entries) > GROUPS_MAX:
         raise invalid(f"loadBalancers can have at most {GROUPS_MAX} items.")

@@ -9,7 +9,7 @@ from typing import Any
 from api.auth.policy.needs import Need
 from api.auth.policy.tenants import CLUSTER
 from api.aws.errors import translate
-from api.aws.parameters import acts_on
+from api.aws.parameters import Exemption, acts_on, unless
 from api.ecs import present
 from api.ecs.account import DEFAULTS, check_setting, effective
 from api.ecs.calls import Call
@@ -24,6 +24,7 @@ from cluster.kinds import Kind
 from cluster.pools.fargate import other_machines
 from cluster.pools.provisioning import waiting_tasks
 from cluster.records import Cluster, ClusterStatus, ServiceStatus
+from cluster.records.protections import Protection
 from cluster.records.shares import quota_of
 from cluster.state import At, ClusterState
 from journal.offers import Offer, Put, prefix_range
@@ -39,12 +40,21 @@ _CHANGED_BY = {
     "PutClusterCapacityProviders": ("capacityProviders", "defaultCapacityProviderStrategy"),
     "TagResource": ("tags",),
 }
-_NO_KMS = {
-    "configuration": "there is no KMS and no transcript of exec; use TLS, disk encryption and the audit log"
+_UNENFORCED: Mapping[str, Protection | Exemption] = {
+    """configuration(executeCommandConfiguration.kmsKeyId
+    managedStorageConfiguration(kmsKeyId fargateEphemeralStorageKmsKeyId))""": Protection.KMS,
+    "configuration.executeCommandConfiguration.logging": unless(Protection.EXEC_LOGS, "NONE", "DEFAULT"),
 }
+_STORED = "settings configuration.executeCommandConfiguration.logConfiguration"
+"""As on AWS, ``logConfiguration`` counts only if ``logging`` is OVERRIDE."""
 
 
-@acts_on(f"clusterName tags(key value) {_DEFAULTS}", stored="settings", unenforced=_NO_KMS)
+async def _present(call: Call) -> Mapping[str, Any]:
+    at = call.state.cluster(call.arns.read_cluster(call.get("cluster", call.get("clusterName"))))
+    return at.record.to_map() if at and at.record.status is ClusterStatus.ACTIVE else {}
+
+
+@acts_on(f"clusterName tags(key value) {_DEFAULTS}", stored=_STORED, unenforced=_UNENFORCED, present=_present)
 async def create_cluster(call: Call) -> Mapping[str, Any]:
     """An ACTIVE cluster is returned as it is, unless Batch or an agent created it in passing."""
     name = call.get("clusterName", "default")
@@ -117,8 +127,9 @@ def _with_providers(offer: Offer, others: list[Offer]) -> Offer:
 
 @acts_on(
     f"cluster {_DEFAULTS}",
-    stored="settings",
-    unenforced=_NO_KMS,
+    stored=_STORED,
+    unenforced=_UNENFORCED,
+    present=_present,
     serves="UpdateCluster UpdateClusterSettings PutClusterCapacityProviders",
 )
 async def update_cluster(call: Call) -> Mapping[str, Any]:

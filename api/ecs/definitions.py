@@ -24,6 +24,7 @@ from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
 from cluster.records import DefinitionStatus, Tag, TaskDefinition
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 from journal.offers import Offer
 
@@ -71,18 +72,29 @@ _MOUNT_OPTIONS = """volumes(
 )"""
 
 
+async def _latest(call: Call) -> Mapping[str, Any]:
+    """Deployment tools register a copy of the latest revision, with another image."""
+    at = call.state.definition(call.get("family", ""))
+    return present.definition(call, at.record) if at else {}
+
+
 @acts_on(
     f"""family containerDefinitions({_CONTAINER}) volumes({_VOLUME}) cpu memory networkMode pidMode ipcMode
     taskRoleArn executionRoleArn placementConstraints(type expression) requiresCompatibilities tags(key value)
     runtimePlatform(cpuArchitecture operatingSystemFamily) inferenceAccelerators(deviceName deviceType)
     trustedExecutionConfiguration.isolationMode ephemeralStorage.sizeInGiB""",
-    stored="""proxyConfiguration enableFaultInjection
-    containerDefinitions(credentialSpecs portMappings.appProtocol resourceRequirements.sharingStrategy)""",
+    stored="""enableFaultInjection
+    containerDefinitions(portMappings.appProtocol resourceRequirements.sharingStrategy)""",
     ignored={
         _MOUNT_PORTS: "the operator mounts file systems on the machine, with the options they need",
         "trustedExecutionConfiguration.attestationPolicy": "a task that asks for isolation is never placed",
     },
-    unenforced={_MOUNT_OPTIONS: "tasks use the machine's own mount; mount it with TLS and credentials"},
+    unenforced={
+        _MOUNT_OPTIONS: Protection.MOUNT_SECURITY,
+        "proxyConfiguration": Protection.APP_MESH,
+        "containerDefinitions.credentialSpecs": Protection.CREDENTIAL_SPECS,
+    },
+    present=_latest,
 )
 async def register_task_definition(call: Call) -> Mapping[str, Any]:
     """Register the next revision of a family. Its number was never used before."""

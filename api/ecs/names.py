@@ -6,13 +6,15 @@ from collections.abc import Iterator
 
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
+from api.core.unenforced import require_accepted
 from api.ecs.calls import Call
-from api.ecs.errors import invalid, unsupported
+from api.ecs.errors import invalid
 from api.ecs.network import has_port
 from cluster.network.aliases import aliases_of, asked_for, connect_of, namespace_of
 from cluster.network.names import registries_of
 from cluster.records import NetworkMode, Protocol, Service, TaskDefinition
 from cluster.records.names import PORT_MAX, ServiceConnect, ServiceRegistry, name_problem, namespace_id
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 
 REGISTRIES_MAX = 5
@@ -36,19 +38,21 @@ def check_names(state: ClusterState, cluster: str, service: Service, before: Ser
     for entry in entries:
         if registry := state.names.registries.get(entry.registry):
             _check_registry(entry, at.record, needs_port="SRV" in registry.record.ttls)
-        elif entry not in known and _are_names_used(state):
-            raise invalid(f"serviceRegistries: Cloud Map has no service {entry.registry_arn[:200]!r}.")
+        elif entry not in known:
+            if _are_names_used(state):
+                raise invalid(f"serviceRegistries: Cloud Map has no service {entry.registry_arn[:200]!r}.")
+            require_accepted(
+                state, Protection.UNKNOWN_CLOUD_MAP, f"serviceRegistries {entry.registry_arn[:200]!r}"
+            )
     if connect:
         _check_ports(connect, at.record)
         if before and (connect_of(before), before.confined) == (connect, service.confined):
             return
         _check_aliases(state, cluster, service, connect)
-        if _are_names_used(state) and any(port.extra.get("tls") for port in connect.services):
-            raise unsupported(f"{CONNECT}: tls is not supported here; connections are forwarded unchanged.")
 
 
 def _are_names_used(state: ClusterState) -> bool:
-    """Until they are, what holds only at AWS is kept and not acted on, as in the first release."""
+    """Until they are, an operator can have ids stored that exist only at AWS."""
     return bool(state.names.namespaces or state.balancer_processes)
 
 
@@ -86,6 +90,7 @@ def _check_aliases(state: ClusterState, cluster: str, record: Service, connect: 
     wanted = list(asked_for(cluster, service, namespace, connect))
     if wanted and not namespace:
         if not _are_names_used(state):
+            require_accepted(state, Protection.UNKNOWN_CLOUD_MAP, f"{CONNECT}.namespace")
             return
         raise invalid(f"{CONNECT}: namespace is missing or unknown, and the cluster has no default.")
     if len(wanted) > ALIASES_MAX:

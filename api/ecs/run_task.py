@@ -309,11 +309,16 @@ def payer_for(call: Call, state: ClusterState) -> Payer:
 
 
 def wanted_task(
-    call: Call, state: ClusterState, payer: Payer | None = None, earlier: Membership | None = None
+    call: Call,
+    state: ClusterState,
+    payer: Payer | None = None,
+    earlier: Membership | None = None,
+    stored_network: Mapping[str, Any] | None = None,
 ) -> tuple[TaskDefinition, Task]:
     """Return the definition to run, and the record of a task as the call wants it. Raises ``ApiError``.
 
     ``payer``: who is charged, if that was decided earlier. ``earlier``: see ``membership_for``.
+    ``stored_network``: see ``check_network``.
     """
     cluster, definition = cluster_of(call), definition_of(state, call.arns, call.get("taskDefinition", ""))
     propagate = call.get("propagateTags", "NONE")
@@ -332,8 +337,8 @@ def wanted_task(
     payer = payer or payer_for(call, state)
     payer.check(definition, group=group, started_by=call.get("startedBy", ""))
     launch_type = launch_type_of(call.params)
-    check_network(call, state)
     check_launch(definition, launch_type, call.get("networkConfiguration"))
+    check_network(call, state, stored_network)
     task = task_of(
         definition,
         created_at=call.now(),

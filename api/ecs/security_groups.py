@@ -9,12 +9,14 @@ from api.auth.policy.charging import on_owned
 from api.auth.policy.needs import Need
 from api.aws.errors import BAD_GROUP, BAD_SUBNET, invalid
 from api.core.calls import Call as AnyCall
+from api.core.unenforced import require_accepted
 from api.ecs.calls import Call
 from cluster.fit.demands import escape_from_groups
 from cluster.kinds import Kind
-from cluster.network.memberships import membership_of
+from cluster.network.memberships import is_group, membership_of
 from cluster.records import TaskDefinition
 from cluster.records.memberships import Membership
+from cluster.records.protections import Protection
 from cluster.records.vpcs import DEFAULT_GROUP, DEFAULT_VPC
 from cluster.state import ClusterState
 
@@ -53,10 +55,19 @@ def check_groups(call: AnyCall[Any], parameter: str, named: Iterable[str], group
         raise invalid(f"{name} can have at most {GROUPS_MAX} groups, got {len(groups)}.")
 
 
-def check_network(call: Call, state: ClusterState) -> None:
-    """Refuse mistakes in the call's own ``networkConfiguration``, never in one that was stored earlier."""
+def check_network(call: Call, state: ClusterState, stored: Mapping[str, Any] | None = None) -> None:
+    """Refuse mistakes in the call's own ``networkConfiguration``. ``stored``: the one that it replaces."""
     if not call.is_delivery:
-        check_references(call, state, "securityGroups", *_named(call.get("networkConfiguration")))
+        groups, subnets = _named(call.get("networkConfiguration"))
+        check_references(call, state, "securityGroups", groups, subnets)
+        require_known(state, "securityGroups", groups, _named(stored)[0])
+
+
+def require_known(state: ClusterState, name: str, groups: Iterable[str], stored: Sequence[str]) -> None:
+    """Raise ``ApiError`` for an id that names no group, unless the resource has it ``stored`` already."""
+    for group in groups:
+        if group not in stored and not is_group(state, group):
+            require_accepted(state, Protection.UNKNOWN_SECURITY_GROUPS, f"{name} {group[:60]!r}")
 
 
 def with_kept(

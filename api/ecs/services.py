@@ -33,12 +33,14 @@ from api.ecs.security_groups import check_network, membership_for
 from api.ecs.staging import check_given, check_stageable, has_old_release, require_new_schedulers, staging_of
 from api.ecs.strategies import check_strategy
 from cluster import offers
+from cluster.autoscaling.composites import with_descendants
 from cluster.codec import RecordInvalid
 from cluster.deployments.before import unfinished_command
 from cluster.fit.strategies import allowed_pools
 from cluster.keys import NameInvalid, check_name
 from cluster.records import (
     Deployment,
+    DeploymentConfiguration,
     SchedulingStrategy,
     Service,
     ServiceStatus,
@@ -46,6 +48,7 @@ from cluster.records import (
     deployment_id,
 )
 from cluster.records.pools import POOL_ATTRIBUTE
+from cluster.records.protections import Protection
 from cluster.records.services import COUNT_MAX as COUNT_MAX
 from cluster.records.staging import Staging
 from cluster.state import ClusterState, ServiceView
@@ -84,6 +87,12 @@ BROUGHT = (
 _NO_CONNECT = {"enabled": False}
 """In UpdateService, this removes the configuration: Terraform sends it when the block is deleted."""
 
+
+async def _present(call: Call) -> Mapping[str, Any]:
+    view = SERVICES.get(call, cluster_of(call), call.get("service", call.get("serviceName", "")))
+    return view.service.to_map() if view and view.service.status is ServiceStatus.ACTIVE else {}
+
+
 _service_parameters = acts_on(
     f"""cluster service serviceName taskDefinition desiredCount schedulingStrategy {PLACEMENT} clientToken
     forceNewDeployment healthCheckGracePeriodSeconds tags(key value) propagateTags enableECSManagedTags
@@ -100,15 +109,21 @@ _service_parameters = acts_on(
     serviceConnectConfiguration(enabled namespace
         services(portName discoveryName clientAliases(port dnsName)))""",
     stored="""platformVersion role loadBalancers.advancedConfiguration.roleArn
-    serviceConnectConfiguration(logConfiguration accessLogConfiguration containerConfigurations
-        services(ingressPortOverride timeout clientAliases.testTrafficRules))""",
+    serviceConnectConfiguration(logConfiguration containerConfigurations)""",
+    unenforced={
+        f"{CONNECT}.accessLogConfiguration": Protection.ACCESS_LOGS,
+        f"{CONNECT}.services.tls": Protection.SERVICE_CONNECT_TLS,
+        f"{CONNECT}.services(ingressPortOverride timeout clientAliases.testTrafficRules)": (
+            Protection.SERVICE_CONNECT_OPTIONS
+        ),
+    },
+    present=_present,
     ignored={
         **NO_PUBLIC_IP,
         "gatewayConnectors": "there are no gateways",
         "monitoring": "every service has metrics at high resolution",
     },
     refused="""volumeConfigurations vpcLatticeConfigurations loadBalancers.loadBalancerName
-    serviceConnectConfiguration.services.tls
     deploymentConfiguration(earlySuccessCriteria lifecycleHooks(hookTargetArn roleArn hookDetails))""",
 )
 
@@ -213,7 +228,16 @@ def _updated(call: Call, before: Mapping[str, Any]) -> Service:
         service = Service.from_map(fields)
     check_given(_configuration(call), service.deployment_configuration.strategy)
     staging_of(service)
+    _check_alarms(call, service, before.get("deploymentConfiguration", {}))
     return service
+
+
+def _check_alarms(call: Call, service: Service, stored: Mapping[str, Any]) -> None:
+    known = DeploymentConfiguration.from_map(dict(stored)).watched_alarms
+    new = [name for name in service.deployment_configuration.watched_alarms if name not in known]
+    alarms = with_descendants(call.state, new)
+    for name in (name for name in new if alarms[name] is None):
+        call.unenforced(Protection.UNKNOWN_ALARMS, f"The alarm {name!r}")
 
 
 def _check_pools(call: Call, state: ClusterState, service: Service) -> None:
@@ -305,7 +329,7 @@ def _changed(call: Call, state: ClusterState, view: ServiceView, deployment: str
         if new.capacity_provider_strategy:
             new = replace(new, launch_type=launch_type_of(call.params))
     if new.extra.get("networkConfiguration") != before.extra.get("networkConfiguration"):
-        check_network(call, state)
+        check_network(call, state, before.extra.get("networkConfiguration"))
     is_deployed = _deployed(new) != _deployed(before)
     if is_deployed and new.team in call.who.tenant_of(view.cluster):
         new = replace(new, confined=True)  # even if an operator created it

@@ -12,6 +12,7 @@ from api.elbv2 import lookup
 from api.elbv2.actions import check_form
 from api.elbv2.lookup import Answer, Call, Decision, Resource
 from cluster.records import balancing
+from cluster.records.protections import Protection
 
 Table = Mapping[str, tuple[str, str | range]]
 """By key: the default, and the form of a value or the numbers that it may be."""
@@ -93,6 +94,23 @@ _HTTP_LISTENER: Table = {balancing.SERVER_ATTRIBUTE: _ON, **dict.fromkeys(balanc
 _TCP_LISTENER: Table = {balancing.TCP_IDLE_ATTRIBUTE: ("350", range(60, 6_001))}
 
 
+_SERVED = {
+    _DESYNC: ("monitor", "defensive"),
+    "preserve_client_ip.enabled": ("false",),
+    "routing.http.x_amzn_tls_version_and_cipher_suite.enabled": ("false",),
+    "routing.http2.enabled": ("true",),
+    "target_group_health.unhealthy_state_routing.minimum_healthy_targets.count": ("1",),
+    "target_group_health.unhealthy_state_routing.minimum_healthy_targets.percentage": ("off",),
+}
+"""The harmless values of attributes that balancers do not read, and that would change a request's result."""
+
+
+def _unenforced(key: str, value: str) -> Protection | None:
+    if key.endswith("_logs.s3.enabled") and value == "true":
+        return Protection.ACCESS_LOGS
+    return None if value in _SERVED.get(key, (value,)) else Protection.BALANCER_ATTRIBUTES
+
+
 def _named(call: Call) -> tuple[Resource, Table]:
     if call.get("TargetGroupArn") is not None:
         group = lookup.group_of(call, call.get("TargetGroupArn"))
@@ -122,8 +140,6 @@ async def describe_attributes(call: Call) -> Answer:
 @lookup.changes
 def modify_attributes(call: Call) -> Decision:
     given = {each.get("Key", ""): each.get("Value", "") for each in call.get("Attributes")}
-    if given.get(_DESYNC) == "strictest":
-        call.warnings[_DESYNC] = "is not enforced: HAProxy applies its own checks of requests in every mode"
     record, table = _named(call)
     for key, value in given.items():
         if key not in table:
@@ -133,6 +149,8 @@ def modify_attributes(call: Call) -> Decision:
             check_form(value, form, key)
         elif not re.fullmatch(r"[0-9]{1,9}", value) or int(value) not in form:
             raise invalid(f"{key} must be between {form[0]} and {form[-1]}")
+        if protection := _unenforced(key, value):
+            call.unenforced(protection, f"{key}={value}", is_stored=record.attributes.get(key) == value)
     new = replace(record, attributes={**record.attributes, **given})
     if (
         new.attributes.get("stickiness.type") == "app_cookie"

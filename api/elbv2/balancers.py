@@ -10,22 +10,24 @@ from string import ascii_lowercase
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.ec2.network import SUBNET, Network
-from api.ecs.security_groups import check_groups, check_references, with_kept
+from api.ecs.security_groups import check_groups, check_references, require_known, with_kept
 from api.elbv2 import lookup
 from api.elbv2.lookup import Answer, Call, Decision, NotFound
 from api.elbv2.tags import tags_of
 from cluster import keys
 from cluster.network.memberships import membership_of
 from cluster.records import Balancer, Listener
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 from journal.offers import Delete
 
 BALANCERS_MAX = 200
 HOSTED_ZONE_ID = "Z00000000SYNOD"
 """There is no Route 53 here, but Terraform and CloudFormation templates pass the id on."""
-_NO_ADDRESSES = "a load balancer has the addresses of the machines that serve it"
-_ADDRESSES = """EnablePrefixForIpv6SourceNat
-    SubnetMappings(AllocationId PrivateIPv4Address IPv6Address SourceNatIpv6Prefix)"""
+_ADDRESSES = "SubnetMappings(AllocationId PrivateIPv4Address IPv6Address)"
+_SOURCE_NAT = {
+    "EnablePrefixForIpv6SourceNat SubnetMappings.SourceNatIpv6Prefix": "there are no UDP listeners"
+}
 _PRIVATE_LINK = "EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic"
 _SUBNETS = "Subnets SubnetMappings.SubnetId"
 
@@ -33,7 +35,8 @@ _SUBNETS = "Subnets SubnetMappings.SubnetId"
 @acts_on(
     f"Name Type Scheme SecurityGroups Tags(Key Value) {_SUBNETS}",
     stored="IpAddressType",
-    ignored={f"{_ADDRESSES} CustomerOwnedIpv4Pool IpamPools": _NO_ADDRESSES},
+    ignored=_SOURCE_NAT,
+    unenforced={f"{_ADDRESSES} CustomerOwnedIpv4Pool IpamPools": Protection.FIXED_ADDRESSES},
 )
 @lookup.changes
 def create_load_balancer(call: Call) -> Decision:
@@ -58,6 +61,7 @@ def _with_network(call: Call, balancer: Balancer) -> Balancer:
     membership = membership_of(call.state, ids, ())
     checked = with_kept(call.state, ids, lookup.subnets_in(call), balancer.security_groups, balancer.subnets)
     check_references(call, call.state, "SecurityGroups", *checked)
+    require_known(call.state, "SecurityGroups", ids, balancer.security_groups)
     check_groups(call, "SecurityGroups", ids, membership.groups if membership else ())
     return replace(
         balancer,
@@ -71,7 +75,8 @@ def _with_network(call: Call, balancer: Balancer) -> Balancer:
 @acts_on(
     f"LoadBalancerArn SecurityGroups {_SUBNETS}",
     stored=f"IpAddressType {_PRIVATE_LINK}",
-    ignored={_ADDRESSES: _NO_ADDRESSES},
+    ignored=_SOURCE_NAT,
+    unenforced={_ADDRESSES: Protection.FIXED_ADDRESSES},
     serves="SetIpAddressType SetSecurityGroups SetSubnets",
 )
 @lookup.changes

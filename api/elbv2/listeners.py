@@ -16,9 +16,9 @@ from api.elbv2.lookup import Answer, Call, Decision
 from api.elbv2.tags import tags_of
 from cluster import keys
 from cluster.arn import unscoped
-from cluster.network.memberships import membership_of
 from cluster.records import Listener
 from cluster.records.balancing import ALPN_POLICIES, TCP_PROTOCOLS, TLS_PROTOCOLS, is_ssl_policy
+from cluster.records.protections import Protection
 from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
 from cluster.state import ClusterState
@@ -120,19 +120,15 @@ async def check_certificates(call: Call) -> None:
 
 
 def _check_ssl_policy(call: Call, old: Listener) -> None:
-    """Release 0.2.0 took any name, so one is refused only beside groups or subnets that were created here."""
+    """Earlier releases took any name, so a listener may keep the one that it has."""
     policy = call.get("SslPolicy", "")
     if policy and not is_ssl_policy(policy):
-        at = call.state.balancers.get(old.balancer)
-        is_strict = at and membership_of(call.state, at.record.security_groups, at.record.subnets)
-        if is_strict and policy != old.ssl_policy:
+        if policy != old.ssl_policy:
             why = f"SSL policy '{policy[:100]}' not found; example: ELBSecurityPolicy-TLS13-1-2-2021-06"
             raise ApiError("SSLPolicyNotFound", why)
         call.warnings["SslPolicy"] = "is unknown: TLS 1.2 and later are accepted"
     elif re.search("-(FS|FIPS|Res|PQ)-", policy):
-        call.warnings["SslPolicy"] = (
-            "is not enforced beyond its TLS version; a TLS13-1-3 policy limits ciphers"
-        )
+        call.unenforced(Protection.TLS_CIPHERS, "SslPolicy", is_stored=policy == old.ssl_policy)
 
 
 def _changed(call: Call, old: Listener) -> Listener:

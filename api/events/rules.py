@@ -31,7 +31,7 @@ def pattern_of(call: Call) -> patterns.Pattern:
 
 @acts_on(
     "Name EventBusName EventPattern ScheduleExpression State Description Tags(Key Value)",
-    unenforced={"RoleArn": NO_ROLE},
+    ignored={"RoleArn": NO_ROLE},
 )
 async def put_rule(call: Call) -> Mapping[str, Any]:
     name, is_enabled = store.rule_name(call), call.get("State") != "DISABLED"

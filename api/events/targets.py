@@ -11,7 +11,7 @@ from api.aws.model import load
 from api.aws.parameters import acts_on
 from api.aws.shapes import answer
 from api.batch.as_target import BATCH_PARAMETERS, payer_of_target
-from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, TARGET_UNENFORCED, run_of
+from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, NO_ROLE, in_camel_case, run_of
 from api.ecs.calls import Call
 from api.events import inputs, store
 from api.events.arns import Sink, sink_of
@@ -39,7 +39,7 @@ _OWN: Mapping[Sink | None, str] = {
         EcsParameters({ECS_PARAMETERS} Tags(Key Value)) BatchParameters({BATCH_PARAMETERS})
     )""",
     stored=f"Targets(EcsParameters({ECS_PARAMETERS_STORED}))",
-    unenforced={f"Targets.{name}": advice for name, advice in TARGET_UNENFORCED.items()},
+    ignored={"Targets.RoleArn": NO_ROLE},
     refused="""Targets(
         AppSyncParameters HttpParameters KinesisParameters RedshiftDataParameters
         RunCommandParameters SageMakerPipelineParameters
@@ -54,7 +54,7 @@ async def put_targets(call: Call) -> Mapping[str, Any]:
     good, payers, failed = {}, {}, []
     for index, target in enumerate(given):
         try:
-            payer = _check(call, target, before.payers.get(target["Id"]) if before else None)
+            payer = _check(call, target, before)
         except (ValueError, ApiError) as error:
             why = error.message.removeprefix("Target: ") if isinstance(error, ApiError) else error
             raise invalid(f"Targets[{index}]: {why}") from None
@@ -86,7 +86,7 @@ def foreign_member(target: Mapping[str, Any]) -> str:
     return min((name for name in target if name not in _COMMON and name != own), default="")
 
 
-def _check(call: Call, target: Mapping[str, Any], before: TargetPayer | None) -> TargetPayer:
+def _check(call: Call, target: Mapping[str, Any], before: Rule | None) -> TargetPayer:
     """Return who is charged for what it starts. Raises ``ValueError`` or ``ApiError``."""
     sink, name = sink_of(target["Arn"])
     if sink is None:
@@ -100,7 +100,10 @@ def _check(call: Call, target: Mapping[str, Any], before: TargetPayer | None) ->
         raise ValueError("DeadLetterConfig.Arn must name an SQS queue.")
     inputs.check(target)
     if sink is Sink.TASK:
-        _, run = run_of(call, target, "", earlier=before.membership if before else None)
+        payer = before.payers.get(target["Id"], TargetPayer()) if before else TargetPayer()
+        stored = before.targets.get(target["Id"], {}) if before else {}
+        network = in_camel_case(stored.get("EcsParameters", {})).get("networkConfiguration")
+        _, run = run_of(call, target, "", earlier=payer.membership, stored_network=network)
         if (at := call.state.definition(run.task_definition)) and at.record.job_digest:
             raise ValueError(
                 f"Task definition {at.record.name} is a job's, and is deleted when no job needs it:"

@@ -26,6 +26,7 @@ from cluster.controller.scan import Page, Scan
 from cluster.records import InstanceStatus
 from cluster.records.events import readable
 from cluster.records.logs import GroupRules, LogGroup, LogGroupDeletion, without_prefix
+from cluster.records.protections import Protection
 from cluster.state import ClusterState, InstanceView
 from cluster.update import transact
 from journal.client.transactions import Transaction
@@ -35,7 +36,7 @@ from journal.security.access import find_access
 PAGE_MAX, LIST_PAGE_MAX = 50, 1_000
 _UNSUPPORTED_FILTERS = "dataSources fieldIndexNames logGroupTags"
 STANDARD = "STANDARD"
-_NO_KMS = {"kmsKeyId": "there is no KMS, and lines are stored in plaintext; encrypt the agents' disks"}
+_NO_KMS = {"kmsKeyId": Protection.KMS}
 DELETION_KEPT_S = 31 * 24 * 3600
 """At least. Then a record goes once every agent is connected, and so has erased the lines."""
 ERASED_S = 600

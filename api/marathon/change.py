@@ -69,8 +69,8 @@ class Change:
     needs: list[Need] = field(default_factory=list)
     team: str = ""
     """Of new apps, in place of their role."""
-    warn: Callable[[str], object] | None = None
-    """Hears of tuning that is ignored. None: that is refused."""
+    warn: Callable[[str], object] = lambda _warning: None
+    """Hears of tuning that is ignored, as an operator has accepted."""
     is_unlimited: bool = False
     """It is only checked, and then divided: its offer may be too large."""
     only: frozenset[str] | None = None

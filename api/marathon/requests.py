@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from api.aws.errors import ApiError
+from api.core.unenforced import is_accepted, remedy
 from api.marathon import ids
 from api.marathon.catalog import AppView, Catalog, spec_of
 from api.marathon.change import Change
@@ -14,6 +15,7 @@ from api.marathon.errors import conflict, not_found, unprocessable
 from api.marathon.fields import Fields
 from api.marathon.spec import READ_ONLY, app_id, dependencies_of, instances_of, merged, read_app
 from cluster.records.marathon import AppVersion
+from cluster.records.protections import Protection
 from cluster.records.services import COUNT_MAX
 from schedulers.marathon.steps import version_of
 
@@ -51,7 +53,13 @@ def put_app(
     if app and given | {"instances": 0} == app.spec | {"instances": 0}:
         change.apps[id] = {**app.spec, "instances": instances_of(Fields(given, body.path))}
         return  # not read again: another API may have deployed what no app can describe
-    spec = change.apps[id] = read_app(given, base, body.path, change.warn)
+    ignores_tuning = is_accepted(catalog.state, Protection.MARATHON_SCHEDULING)
+    spec = change.apps[id] = read_app(given, base, body.path, change.warn if ignores_tuning else None)
+    for index, constraint in enumerate(spec["constraints"]):
+        is_stored = app is not None and constraint in app.spec["constraints"]
+        if constraint[1] == "GROUP_BY" and any(constraint[2:]) and not (ignores_tuning or is_stored):
+            why = "not supported with a number: tasks are spread over the values that there are"
+            body.fail(f"constraints({index})", f"{why}. {remedy(Protection.MARATHON_SCHEDULING)}")
     with suppress(ApiError):
         if app and spec | {"instances": 0} == read_app(app.spec) | {"instances": 0}:
             change.apps[id] = {**app.spec, "instances": spec["instances"]}

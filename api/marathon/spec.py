@@ -9,12 +9,14 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from api.core.unenforced import remedy
 from api.ecs.expressions import CONSTRAINTS_MAX
 from api.marathon import ids
 from api.marathon.containers import PORT_MAX, ports_of, read_container
 from api.marathon.errors import unprocessable
 from api.marathon.fields import Fields, Json, items, quoted, text
 from cluster.records.health_checks import RANGES
+from cluster.records.protections import Protection
 from cluster.records.services import COUNT_MAX
 
 SPEC_BYTES_MAX = 64 * 1024
@@ -125,11 +127,13 @@ def merged(current: Mapping[str, Any], update: Fields) -> Json:
 
 
 def _defaults(app: Fields, warn: Callable[[str], object] | None) -> Json:
-    """Accept tuning that nothing here acts on: Marathon's defaults, or anything if there is a way to warn."""
+    """Accept tuning that nothing here acts on: Marathon's defaults, or with ``warn`` anything."""
 
     def ignore(owner: Fields, name: str, usual: object, why: str) -> None:
         if warn is None:
-            owner.fail(name, f"not supported unless it is {usual}: {why}")
+            owner.fail(
+                name, f"not supported unless it is {usual}: {why}. {remedy(Protection.MARATHON_SCHEDULING)}"
+            )
         else:
             warn(f"{owner.at(name)} is ignored: {why}")
 

@@ -21,6 +21,7 @@ from api.auth.policy.charging import denied
 from api.aws.errors import DENIED, ApiError, invalid, translate
 from api.console.wire import call_of
 from api.core.routes import Visit
+from api.core.unenforced import require_accepted
 from api.mesos import answers, launches, registration, rights, updates
 from api.mesos.answers import Answer, Step
 from api.mesos.launches import Wanted
@@ -36,6 +37,7 @@ from cluster.offers import frameworks, together
 from cluster.offers.tasks import stopping
 from cluster.records import ClusterStatus, StopCode
 from cluster.records.frameworks import Framework, Subscription
+from cluster.records.protections import Protection
 from cluster.state import ClusterState
 from journal.http import Reply, Request
 from journal.http.recordio import frame
@@ -302,9 +304,19 @@ async def _acknowledge(call: Call) -> None:
 async def _kill(call: Call) -> None:
     task_id, agent = call.body.id("task_id", required=True), call.body.id("agent_id")
     if at := frameworks.launched_task(call.state, call.cluster, call.id, task_id):
+        if _asks_for_more_grace(call, at.record.task):
+            require_accepted(call.state, Protection.MESOS_KILL_POLICY, "kill.kill_policy")
         await _stop(call, at.record.task, "Killed by its framework")
     else:
         await call.reply(updates.reconciled(call.state, call.cluster, call.id, {task_id: agent}, call.now()))
+
+
+def _asks_for_more_grace(call: Call, task: str) -> bool:
+    """A shorter grace period than the task's own only delays the kill. A longer one would be cut short."""
+    asked_s = call.body.part("kill_policy").part("grace_period").number("nanoseconds") / 1e9
+    view = call.state.task(call.cluster, task)
+    at = call.state.definition(view.task.task_definition) if view else None
+    return at is not None and any(asked_s > it.stop_timeout_s for it in at.record.container_definitions)
 
 
 async def _shutdown(call: Call) -> None:

@@ -10,7 +10,7 @@ from api.aws.arns import Arns
 from api.aws.errors import invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, TARGET_UNENFORCED, run_of
+from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, NO_ROLE, run_of
 from api.events.arns import Sink, bus_in, sink_of
 from api.events.targets import foreign_member
 from api.scheduler import buses, groups, queues, tokens
@@ -36,7 +36,7 @@ _writes_schedule = acts_on(
         EcsParameters({ECS_PARAMETERS} Tags) EventBridgeParameters(DetailType Source)
     )""",
     stored=f"Target(RetryPolicy.MaximumRetryAttempts EcsParameters({ECS_PARAMETERS_STORED}))",
-    unenforced={f"Target.{name}": advice for name, advice in TARGET_UNENFORCED.items()},
+    ignored={"Target.RoleArn": NO_ROLE},
     refused="""KmsKeyArn Target(
         EventBridgePutEventsV2Parameters EventBridgePutRawEventsParameters
         KinesisParameters SageMakerPipelineParameters
@@ -165,10 +165,11 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
     filled, started_by = target_of(call), f"schedule/{_stored_name(call)}"
     message, event = queues.message_of(filled), buses.event_of(call, filled, arn_of(call, group, name))
     earlier = before.run.membership if before and before.run else None
+    network = before.run.network_configuration if before and before.run else None
     cluster, run = (
         (keys.DEFAULT_CLUSTER, None)
         if message or event
-        else run_of(call, filled, started_by, earlier=earlier)
+        else run_of(call, filled, started_by, earlier=earlier, stored_network=network)
     )
     expression = call.get("ScheduleExpression")
     dates = call.given("StartDate", "EndDate")

@@ -9,12 +9,13 @@ from typing import Any, Final
 from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, translate
-from api.aws.parameters import acts_on
+from api.aws.parameters import acts_on, unless
 from api.core.calls import Call
 from api.secretsmanager.lookup import change, described, named, refused, secret_of, wrong
 from api.secretsmanager.values import DAY_S, NewValue, new_value, with_value
 from cluster import keys
 from cluster.controller.scan import Page, Scan
+from cluster.records.protections import Protection
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
 from cluster.secrets.store import SECRETS, Change
@@ -23,7 +24,7 @@ from cluster.update import SetAside
 from journal.offers import Offer
 
 WINDOW_DAYS: Final = 30
-_NO_KMS: Final = {"KmsKeyId": "there is no KMS, only the sealing key; limit readers with policies"}
+_NO_KMS: Final = {"KmsKeyId": unless(Protection.KMS, "alias/aws/secretsmanager", "aws/secretsmanager")}
 
 
 @acts_on(
@@ -87,8 +88,15 @@ async def describe_secret(call: Call[Arns]) -> Mapping[str, Any]:
     return described(call, await secret_of(call))
 
 
+async def _present(call: Call[Arns]) -> Mapping[str, Any]:
+    return {"KmsKeyId": (await secret_of(call)).kms_key_id}
+
+
 @acts_on(
-    "SecretId ClientRequestToken Description SecretString SecretBinary", stored="Type", unenforced=_NO_KMS
+    "SecretId ClientRequestToken Description SecretString SecretBinary",
+    stored="Type",
+    unenforced=_NO_KMS,
+    present=_present,
 )
 async def update_secret(call: Call[Arns]) -> Mapping[str, Any]:
     """Change the description, the value, or both."""

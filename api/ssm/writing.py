@@ -10,11 +10,12 @@ from typing import Any, Final
 from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.aws.parameters import acts_on
+from api.aws.parameters import acts_on, unless
 from api.core.calls import Call
 from api.ssm import allowed_pattern
 from api.ssm.names import PARAMETERS, Asked, Found, check_new, not_found, read_name, select
 from cluster import keys
+from cluster.records.protections import Protection
 from cluster.records.secrets import ParameterVersion, StoredParameter
 from cluster.secrets import store
 from cluster.secrets.store import Change
@@ -30,9 +31,16 @@ _BEFORE_FIRST: Final = ParameterVersion(version=0, type="", modified_at=0.0, dat
 """What a first version inherits."""
 
 
+async def _present(call: Call[Arns]) -> Mapping[str, Any]:
+    check_new(name := call.get("Name", ""))
+    parameter = await PARAMETERS.get(call.api.journal, name)
+    return {"KeyId": parameter.latest.key_id} if parameter else {}
+
+
 @acts_on(
     "Name Value Type Description Overwrite AllowedPattern Tags(Key Value) Tier DataType",
-    unenforced={"KeyId": "there is no KMS, only the sealing key; limit readers with policies"},
+    unenforced={"KeyId": unless(Protection.KMS, DEFAULT_KEY)},
+    present=_present,
     refused="Policies",
 )
 async def put_parameter(call: Call[Arns]) -> Mapping[str, Any]:

@@ -152,6 +152,8 @@ class ComputeEnvironment(Record):
     stored: Mapping[str, Any] = empty_map()
     """Parameters that are only shown again."""
     tags: Mapping[str, str] = empty_map()
+    is_strict: bool | None = None
+    """Whether it refuses jobs that ``maxvCpus`` would not limit. Those of earlier releases take them."""
 
     @property
     def share(self) -> str:

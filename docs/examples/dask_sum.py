@@ -31,7 +31,7 @@ with (
         task_role_arn="unused",
         vpc="vpc-any",
         subnets=["subnet-any"],
-        security_groups=["sg-any"],
+        security_groups=[],
         skip_cleanup=True,
     ) as cluster,
     Client(cluster) as client,

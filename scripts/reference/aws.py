@@ -12,6 +12,7 @@ from api.aws.model import load
 from api.aws.parameters import Declared, Exemption, declared_by, members_of
 from api.core.calls import Service
 from api.services import SERVICES
+from cluster.records.protections import Protection
 
 INTRODUCTION = """# AWS services
 
@@ -23,7 +24,8 @@ is listed below as:
 - **stored only**: it is kept with the resource, and described where AWS describes it. It does nothing else.
 - **ignored**: it is accepted and has no effect, for the reason given.
 - **refused**: a call that uses the feature fails. A value that turns it off may be accepted.
-- **[not enforced](#not-enforced)**: a protection that Synod cannot give. The call succeeds with a warning.
+- **[not enforced](#not-enforced)**: a protection that Synod cannot give. The call fails, unless an operator
+  has accepted that.
 
 A parameter that AWS has added since this version of Synod is refused by name, whichever botocore is
 installed. Differences in behaviour, and the keys of attribute maps, are on each service's page:
@@ -39,14 +41,23 @@ Tag keys that begin with `aws:` are reserved, but Logs, SQS, EventBridge and Sch
 NOT_ENFORCED = """
 ## Not enforced
 
-**These parameters protect nothing here.** They are accepted, so that files written for AWS still apply.
-A call that asks for one logs `api.parameter_warning` with the resource, and returns the warning in the
-header `x-synod-warnings` (a JSON list), which `synod apply` prints. The same goes for two
-[settings of load balancers](load-balancers.md#not-enforced).
-`RoleArn` never warns, because AWS requires it in most calls.
+Synod cannot give these protections, so it refuses a request that asks for one. For files written for AWS,
+an operator can accept them by name, for all clusters and teams:
 
-| parameters | why, and what to do instead |
-|---|---|"""
+```console
+$ synod unenforced accept kms vpc-isolation
+```
+
+**An accepted protection protects nothing**, and `synod status` names it. The call logs
+`api.parameter_warning` with the resource, and returns the warning in the header `x-synod-warnings` (a JSON
+list), which `synod apply` prints. `synod unenforced refuse` undoes the acceptance.
+
+A resource that has such a setting already keeps it, and can be updated in other respects. So can a family of
+definitions whose latest revision has it. Values that ask for nothing need no acceptance: false, empty,
+`DISABLED`, AWS's default keys such as `alias/aws/ssm`, and the instance types `optimal` and `default_x86_64`.
+
+| name | asked for by | why, and what to do instead |
+|---|---|---|"""
 KINDS = {"refused": "Refused", "stored": "Stored only", "ignored": "Ignored"}
 
 
@@ -56,11 +67,13 @@ def aws_services() -> str:
     lines = [INTRODUCTION, "| service | calls |", "|---|---|"]
     lines += [f"| {title} (`{it.name}`) | {', '.join(_served(it))} |" for title, it in titled]
     lines.append(NOT_ENFORCED)
-    by_reason: dict[str, list[str]] = defaultdict(list)
+    asked_by = {
+        protection.value: [protection.asked_by] * bool(protection.asked_by) for protection in Protection
+    }
     for title, service in titled:
-        for calls, parameters, reason in _rows(service, "unenforced"):
-            by_reason[reason].append(f"{calls} ({title}): {parameters}")
-    lines += [f"| {'; '.join(parameters)} | {reason} |" for reason, parameters in by_reason.items()]
+        for calls, parameters, name in _rows(service, "unenforced"):
+            asked_by[name].append(f"{calls} ({title}): {parameters}")
+    lines += [f"| `{it}` | {'; '.join(asked_by[it])} | {it.why} |" for it in Protection]
     for title, service in titled:
         sections = {effect: list(_rows(service, kind)) for kind, effect in KINDS.items()}
         if any(sections.values()):

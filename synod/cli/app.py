@@ -88,6 +88,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "init": ("identities", "Initialize a secure cluster."),
         "ca": ("identities", "Manage certificates and the CA."),
         "recovery-key": ("recovery_key", "Create the key with which a backup restores everything."),
+        "unenforced": ("unenforced", "Accept protections that Synod cannot give, for files written for AWS."),
         "token": ("tokens", "Create join tokens for new processes and people."),
         "join": ("tokens", "Join this machine to a cluster, or exchange a token for a certificate."),
         "revoke": ("tokens", "Revoke an identity."),

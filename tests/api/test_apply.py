@@ -14,6 +14,7 @@ from synod.cli.apply import apply
 from synod.cli.failures import CommandFailed
 from synod.cli.service import service
 from tests.api.world import Ecs, Served, define
+from tests.support.api.unenforced import accept_in
 
 pytestmark = pytest.mark.slow
 
@@ -56,6 +57,7 @@ def test_files_are_applied_once(
     ]
     pasted = tmp_path / "pasted.json"
     pasted.write_text(json.dumps(answers, default=str), "utf-16")
+    assert run(str(pasted)).endswith("shop-web: updated\n  enableExecuteCommand: true -> false\n")
     assert run(str(pasted)).endswith("nothing to change\n")
 
     file.write_text(COMPOSE.replace("sleep 900, dep", "sleep 901, dep"))
@@ -123,9 +125,10 @@ def test_a_file_leaves_the_count_to_autoscaling(
     ecs.delete_service(cluster="elastic", service="web", force=True)
 
 
-def test_a_protection_that_is_not_enforced_is_a_warning(
+def test_an_accepted_protection_is_a_warning(
     served: Served, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    accept_in(served.cluster, "mount-security")
     file = tmp_path / "definition.yaml"
     file.write_text(
         "family: encrypted\ncontainerDefinitions: [{name: main, image: busybox, memory: 4}]\n"
@@ -134,6 +137,18 @@ def test_a_protection_that_is_not_enforced_is_a_warning(
     apply.main(["--endpoint-url", f"http://{served.endpoints[0]}", str(file)], standalone_mode=False)
     parameter = "volumes[0].efsVolumeConfiguration.transitEncryption"
     assert f"warning: task definition encrypted: {parameter} is not enforced" in capsys.readouterr().err
+
+
+def test_a_file_turns_exec_off_once(served, ecs, tmp_path, capsys):
+    ecs.create_cluster(clusterName="closed")
+    wanted = {"serviceName": "web", "taskDefinition": define(ecs, "closed"), "desiredCount": 0}
+    ecs.create_service(cluster="closed", **wanted)
+    file = tmp_path / "service.json"
+    file.write_text(json.dumps(wanted | {"enableExecuteCommand": False}))
+    options = ["--endpoint-url", f"http://{served.endpoints[0]}", "--cluster-name", "closed"]
+    for expected in ("service web: updated", "nothing to change"):
+        apply.main([*options, str(file)], standalone_mode=False)
+        assert expected in capsys.readouterr().out
 
 
 def test_service_connect_that_is_off_is_no_change(served, ecs, tmp_path, capsys):

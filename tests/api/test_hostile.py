@@ -26,6 +26,7 @@ from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import share
 from cluster.iam.trust import OF_TASKS
+from cluster.records.protections import Protection
 from journal.http import Request
 from journal.offers import DeleteRange, Offer, prefix_range
 from tests.agent.world import CLUSTER
@@ -36,6 +37,7 @@ from tests.support.api.blox_requests import of_blox
 from tests.support.api.callers import arn, model_of
 from tests.support.api.ec2 import network_for, tcp
 from tests.support.api.served import CONTAINER, served
+from tests.support.api.unenforced import accepting
 from tests.support.api.wire import sent
 
 VALUES = int(os.environ.get("SYNOD_HOSTILE_VALUES", "2"))
@@ -431,6 +433,7 @@ async def test_no_value_in_any_operation_gives_a_500(
     service, places_max, tmp_path, monkeypatch, autojump_clock
 ):
     async with served(tmp_path, monkeypatch) as (app, task):
+        await app.api.journal.offer(accepting(*Protection))  # so that their values reach the handlers
         last = ("Delete", "Deregister", "Create")
         operations = sorted(service.handlers, key=lambda name: (*map(name.startswith, last[::-1]), name))
         faults = await faults_of(app, service, operations, task, places_max)

@@ -26,6 +26,7 @@ from tests.support.api.project_site import SETTLED_S, site
 from tests.support.api.projects import STOP_FIRST, definition, member, spec
 from tests.support.api.rivals import always_two
 from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.api.unenforced import accept
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("rivalry")]
 
@@ -277,6 +278,7 @@ async def test_a_merged_service_is_split_and_never_fallen_back_on(tmp_path, auto
     first = f"shop-{order[0]}"
     members = member("db", writes=["/data"]), member("web", after={"db": "STARTED"}, **ports)
     async with site(tmp_path) as it:
+        await accept(it.shared.here, "unknown-target-groups")
         await it.merged(first, *map(containers.get, order), loadBalancers=[exposed])
         assert await it.apply(*members) == {first: "update", f"shop-{order[1]}": "create"}
         assert it.writers("/data") == ["shop-db/db"] and len(it.running()) == 2

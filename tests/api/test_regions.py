@@ -14,6 +14,7 @@ from cluster.records.events import Rule, rule_key
 from tests.agent.world import memory_runtime, world
 from tests.api.virtual import Client, Failed, api_process, call_with
 from tests.support.api.served import served
+from tests.support.api.unenforced import accept
 from tests.support.controllers import run_controllers
 
 EU, US = "eu-west-1", "us-east-1"
@@ -170,6 +171,7 @@ async def test_filters_by_arn_ignore_its_region(tmp_path, autojump_clock):
     metric = {"Namespace": "n", "MetricName": "m", "Statistic": "Sum", "Period": 60, "EvaluationPeriods": 1}
     alarm = {**metric, "AlarmName": "a", "Threshold": 1, "ComparisonOperator": "GreaterThanThreshold"}
     async with site(tmp_path) as here:
+        await accept(here.world, "alarm-actions")
         await here.rule(ScheduleExpression="rate(1 hour)")
         await here.eu("cloudwatch:PutMetricAlarm", **alarm, AlarmActions=[arn("sns", "quiet")])
         for name, count in (("q", 1), ("other", 0)):

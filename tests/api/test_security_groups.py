@@ -27,6 +27,7 @@ from schedulers.marathon.steps import with_version
 from schedulers.placement import Request
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.api.unenforced import accept
 
 pytestmark = pytest.mark.slow
 
@@ -73,6 +74,7 @@ async def delete(it, group):
 
 async def test_a_task_gets_what_exists_and_goes_where_that_is_enforced(tmp_path, autojump_clock):
     async with cluster(tmp_path) as it:
+        await accept(it.here, "unknown-security-groups")
         view = await it.run("admin", "data-vpc", **network("a", "no/such", DEFAULT_GROUP.id, subnet="s"))
         assert view.task.membership == Membership(groups=("a", DEFAULT_GROUP.id), subnets=("s",))
         everywhere = {
@@ -90,6 +92,7 @@ async def test_a_task_gets_what_exists_and_goes_where_that_is_enforced(tmp_path,
 
 async def test_a_groups_name_or_arn_is_not_taken_for_an_unknown_id(tmp_path, autojump_clock):
     async with cluster(tmp_path) as it:
+        await accept(it.here, "unknown-security-groups")
         for group in (
             SecurityGroup(id="sg-1", name="db"),
             SecurityGroup(id="sg-2", name="any", team="zebra"),
@@ -103,6 +106,7 @@ async def test_a_groups_name_or_arn_is_not_taken_for_an_unknown_id(tmp_path, aut
 
 async def test_what_cannot_be_enforced_is_refused_with_the_reason(tmp_path, autojump_clock):
     async with cluster(tmp_path, "its agent does not run as root") as it:
+        await accept(it.here, "unknown-security-groups")
         failures = (await it.aws("admin", "RunTask", taskDefinition="data-vpc", **network("a")))["failures"]
         assert {each["detail"] for each in failures} == {
             f"cannot enforce security groups: its agent {why}"
@@ -207,6 +211,7 @@ async def test_schedules_and_rules_keep_their_groups_even_if_deleted(tmp_path, a
 
 async def test_a_later_group_does_not_stop_a_rule_that_has_its_name(tmp_path, autojump_clock):
     async with cluster(tmp_path) as it:
+        await accept(it.here, "unknown-security-groups")
         await it.aws("admin", "events:PutRule", Name="e", EventPattern='{"source": ["x"]}')
         await it.aws("admin", "events:PutTargets", Rule="e", Targets=[{"Id": "t", **target("db")}])
         await it.here.journal.put(Kind.SECURITY_GROUP.key("sg-1"), SecurityGroup(id="sg-1", name="db").pack())
@@ -228,6 +233,7 @@ async def test_a_policy_lends_groups_by_their_owner(tmp_path, autojump_clock):
 
 async def test_a_team_joins_only_its_own_groups_and_subnets(tmp_path, autojump_clock):
     async with cluster(tmp_path) as it:
+        await accept(it.here, "unknown-security-groups")
         service = {"serviceName": "data-s", "taskDefinition": "data-vpc", "desiredCount": 0}
         for operation, params in {
             "RunTask": {"taskDefinition": "data-vpc"},

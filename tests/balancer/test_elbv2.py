@@ -35,6 +35,7 @@ def as_map(pairs):
 
 
 def test_a_load_balancer_from_lookup_to_deletion_as_terraform_goes_about_it(world):
+    world.synod("unenforced", "accept", "unknown-security-groups")
     elb, asked = world.elb, {"Name": "shop", "Subnets": ["subnet-1"], "SecurityGroups": ["sg-1"]}
     with pytest.raises(elb.exceptions.LoadBalancerNotFoundException):
         elb.describe_load_balancers(Names=["shop"])

@@ -24,6 +24,7 @@ from cluster.records.vpcs import SecurityGroup, SecurityGroupRule
 from tests.agent.world import world
 from tests.api.virtual import Client, api_process
 from tests.balancer.world import fixed, forward
+from tests.support.api.unenforced import accept
 
 PRIVATE = [
     "127.0.0.1",
@@ -72,6 +73,7 @@ async def test_a_balancer_serves_the_ranges_that_its_groups_admit(tmp_path, auto
         SecurityGroupRule(id="r", protocol="tcp", from_port=n, to_port=n, **it) for n, it in ranges.items()
     )
     async with world(tmp_path) as here, api_process(here) as app:
+        await accept(here, "unknown-security-groups")
         await here.journal.put(
             Kind.SECURITY_GROUP.key("g"), SecurityGroup(id="g", name="edge", rules=tuple(rules)).pack()
         )

@@ -294,6 +294,7 @@ RECORDS: dict[bytes, Any] = {
         "targets": [{"group": "web", "state": "healthy", "address": "10.0.0.2", "port": 80}]
     },
     keys.balancer_process(BALANCER): {"serves": True, "ports": [80], "answers": [], "secures": []},
+    Kind.ACCEPTANCE.key("kms"): {"acceptedAt": 1.0},
     Kind.ACME_SETTINGS.key("default"): {"contact": "ops@shop.example", "httpPort": 80},
     Kind.CERTIFICATE.key("shop.example"): {"host": "shop.example", "validFrom": THEN, "expiresAt": NOW + 60},
     Kind.INTERNET_GATEWAY.key("igw-1"): {"id": "igw-1", "vpcId": "vpc-1"},

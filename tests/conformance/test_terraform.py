@@ -44,12 +44,22 @@ SERVICES = (
 """Those of which every type is tried. ``aws_alb…`` are other names of ``aws_lb…``."""
 OFFLINE = {"data.aws_cloudwatch_log_data_protection_policy_document"}
 """It makes no call, and only a refused type takes its result."""
+UNENFORCED = (
+    "batch-capacity",
+    "batch-machines",
+    "batch-security-groups",
+    "exec-logs",
+    "kms",
+    "vpc-isolation",
+)
+"""What the configurations ask for, and Synod cannot give."""
 KEPT = {
     *(Kind.SIGNATURE, Kind.TOKEN, Kind.TASK, Kind.ROLLOUT, Kind.LOG_GROUP_DELETION),  # until they expire
     *(Kind.JOB, Kind.JOB_STATUS, Kind.STEP, Kind.ATTEMPT),  # of ended jobs, likewise
     *(Kind.CAPACITY, Kind.INVENTORY),  # as long as their instance
     Kind.PROVIDER,  # on a scheduler's lease, until it next looks at the pool
     *(Kind.ACCOUNT, Kind.ROUTED, Kind.API_PROCESS, Kind.PUBLISHED),  # of the cluster itself
+    Kind.ACCEPTANCE,
 }
 """Kinds that outlive a destroy. Whether a task has stopped shows in its status."""
 KEPT_KEYS = (
@@ -87,6 +97,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
                     "-",
                     given=certificate(f"{number}.example"),
                 )
+            synod(directory, "unenforced", "accept", *UNENFORCED)
             yield directory
         finally:
             synod(directory, "down")

@@ -1,4 +1,4 @@
-"""Services that name what only AWS has are kept, as in the first release, until names are used here."""
+"""Services that name what only AWS has are kept if an operator accepts that, until names are used here."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import pytest
 from api.aws.errors import ApiError
 from api.ecs.names import check_names
 from cluster import keys
+from cluster.kinds import Kind
 from cluster.records import Service
+from cluster.records.protections import Acceptance
 from tests.names.world import SHOP, WEB, C, World
 
 AT_AWS = "arn:aws:servicediscovery:eu-west-1:123456789012"
@@ -25,13 +27,15 @@ def connect(namespace, **port):
     [
         ({"serviceRegistries": [{"registryArn": f"{AT_AWS}:service/srv-1"}]}, "has no service"),
         (connect(f"{AT_AWS}:namespace/ns-1"), "namespace is missing or unknown"),
-        (connect("shop", tls={"roleArn": "r"}), "tls is not supported"),
     ],
 )
-def test_it_is_refused_only_where_names_are_used(extra, why):
+def test_it_is_refused_unless_accepted_and_no_names_are_used(extra, why):
     world, service = World(), Service(service_name="old", task_definition="web:1", extra=extra)
     with pytest.raises(ApiError, match=why):
         check_names(world.state, C, service)
     world.put(keys.registry(WEB.id), None)
     world.put(keys.namespace(SHOP.id), None)
+    with pytest.raises(ApiError, match="accept unknown-cloud-map"):
+        check_names(world.state, C, service)
+    world.put(Kind.ACCEPTANCE.key("unknown-cloud-map"), Acceptance())
     check_names(world.state, C, service)

@@ -53,10 +53,11 @@ OTHERWISE = {
     ".*/(balancers|traffic)": {*READERS, "other"},
     ".*/(nodes|commits)": {"admin", "reader"},
     ".*/teams": WRITERS,  # the one user there is the team's
-    ".*/synod/(ListSecrets|ListRoutes|ConfigureAcme|ListAlarms)": {*READERS, "other"},
+    ".*/synod/(ListSecrets|ListRoutes|ConfigureAcme|ListAlarms|ListUnenforced)": {*READERS, "other"},
     ".*/synod/GetSecret": WRITERS,
     ".*/synod/Wait(Apps|Project|Tasks|Job|Run)": READERS,
     ".*/synod/(Put|Delete)Quota": {"admin"},
+    ".*/synod/PutUnenforced": {"admin"},
     ".*/synod/[A-Za-z]+Pools?": {"admin"},
     ".*/synod/(BackUpVolume|(List|Stop)Backups|FindSnapshots|RestoreVolume|WaitBackup|ListVolumes)": {
         "admin"

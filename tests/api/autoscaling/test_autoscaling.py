@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 from api.autoscaling import tracking
 from cluster.records.scaling import Measure, Tracking
 from tests.api.world import KEYS, define
+from tests.support.api.unenforced import accept_in
 from tests.support.waiting import until
 
 CLUSTER = "scaled"
@@ -100,7 +101,8 @@ def test_a_target_is_changed_tagged_and_deregistered(scaling, target):
     assert scaling.describe_scaling_policies(**target)["ScalingPolicies"] == []
 
 
-def test_policies_are_described_as_they_were_put(scaling, target):
+def test_policies_are_described_as_they_were_put(served, scaling, target):
+    accept_in(served.cluster, "unknown-target-groups")
     stat = {"Id": "m", "MetricStat": {"Metric": METRIC, "Stat": "Sum"}, "ReturnData": False}
     math = {"Metrics": [stat, {"Id": "e", "Expression": "m / 2", "Label": "half"}]}
     tracked = {
@@ -130,7 +132,7 @@ def test_policies_are_described_as_they_were_put(scaling, target):
         assert shown.items() > {**put, **target, "PolicyARN": arn, "Alarms": []}.items()
 
     answer = scaling.put_scaling_policy(**target, **given[-2])
-    assert "names no target group" in answer["ResponseMetadata"]["HTTPHeaders"]["x-synod-warnings"]
+    assert "no such target group" in answer["ResponseMetadata"]["HTTPHeaders"]["x-synod-warnings"]
 
     gap = [UP["StepAdjustments"][0], {"MetricIntervalLowerBound": 11, "ScalingAdjustment": 1}]
     for params, why in (

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from botocore.loaders import Loader
 from botocore.model import ServiceModel
-from structlog.testing import capture_logs
 
 from api.aws import model as models
 from api.aws.model import load
@@ -19,6 +18,7 @@ from api.services import SERVICES
 from tests.agent.world import world
 from tests.api import virtual
 from tests.api.virtual import Client, Failed, api_process
+from tests.support.api.unenforced import accept
 
 
 def mismatches(declared: Declared, shapes: list[Any], where: str) -> Iterator[str]:
@@ -96,58 +96,11 @@ async def test_what_a_newer_botocore_adds_is_refused_by_name(tmp_path, monkeypat
             )
         assert (await ecs("ListTaskDefinitions"))["taskDefinitionArns"] == []
 
-        stored = {"containerName": "main", "novelty": "inside what is stored only"}
+        stored = {"containerName": "main", "novelty": "inside what is not enforced"}
+        await accept(here, "app-mesh")
         await ecs(
             "RegisterTaskDefinition", family="a", containerDefinitions=[container], proxyConfiguration=stored
         )
-
-
-async def test_a_protection_that_is_not_enforced_is_logged_with_its_resource(
-    tmp_path, autojump_clock
-) -> None:
-    def definition(encryption: str) -> dict[str, Any]:
-        volume = {"fileSystemId": "fs-1", "transitEncryption": encryption}
-        return {
-            "family": "f",
-            "networkMode": "awsvpc",
-            "containerDefinitions": [{"name": "main", "image": "x", "memory": 4}],
-            "volumes": [{"name": "v", "efsVolumeConfiguration": volume}],
-        }
-
-    def service(name: str, *groups: str) -> dict[str, Any]:
-        network = {"awsvpcConfiguration": {"subnets": ["a"], "securityGroups": groups}}
-        return {
-            "serviceName": name,
-            "taskDefinition": "f",
-            "desiredCount": 0,
-            "networkConfiguration": network,
-        }
-
-    groups = {"Subnets": ["a"], "SecurityGroups": ["sg-1"]}
-    task = {"TaskDefinitionArn": "f", "NetworkConfiguration": {"awsvpcConfiguration": groups}}
-    target = {"Id": "t", "Arn": "arn:aws:ecs:us-east-1:123456789012:cluster/default", "EcsParameters": task}
-    role = {"RoleArn": "arn:aws:iam::123456789012:role/any"}
-    calls = [
-        ("ecs:CreateCluster", {}, "", ""),
-        ("ecs:RegisterTaskDefinition", definition("DISABLED"), "", ""),
-        ("ecs:RegisterTaskDefinition", definition("ENABLED"), "task-definition/f", "transitEncryption"),
-        ("ecs:CreateService", service("open"), "", ""),
-        ("ecs:CreateService", service("web", "sg-1"), "service/default/web", "securityGroups"),
-        ("elbv2:CreateLoadBalancer", {"Name": "a", "Scheme": "internal", "Subnets": ["a"]}, "", ""),
-        ("elbv2:CreateLoadBalancer", {"Name": "b", "SecurityGroups": ["sg-1"]}, "app/b/", "SecurityGroups"),
-        ("logs:CreateLogGroup", {"logGroupName": "g", "kmsKeyId": "k"}, "log-group:g", "kmsKeyId"),
-        ("events:PutRule", {"Name": "r", "ScheduleExpression": "rate(1 day)", **role}, "", ""),
-        ("events:PutTargets", {"Rule": "r", "Targets": [target | role]}, "rule/r", "SecurityGroups"),
-    ]
-    async with world(tmp_path) as here, api_process(here) as app:
-        for call, params, resource, parameter in calls:
-            with capture_logs() as logged:
-                await Client(app, call.partition(":")[0])(call.partition(":")[2], **params)
-            assert [
-                resource in line["resource"] and f"{parameter} is not enforced: " in line["reason"]
-                for line in logged
-                if line["event"] == "api.parameter_warning"
-            ] == [True] * bool(parameter), (call, logged)
 
 
 @pytest.mark.parametrize(

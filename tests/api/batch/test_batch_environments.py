@@ -23,6 +23,7 @@ from tests.harness.sets import in_ci
 from tests.support.api.batch import definition, resources
 from tests.support.api.callers import call_of
 from tests.support.api.tenants import Refused, allowing, shared_cluster
+from tests.support.api.unenforced import accept
 
 pytestmark = pytest.mark.slow
 
@@ -83,7 +84,7 @@ async def test_what_is_refused(tmp_path, autojump_clock):
             "not allowed for UNMANAGED": (CREATE, managed("x") | {"type": "UNMANAGED"}),
             "maxvCpus -1 is outside": (CREATE, managed("x", maxvCpus=-1)),
             "subnets: expected 1 to 16": (CREATE, managed("x", subnets=[])),
-            "at most 32768 bytes": (CREATE, managed("x", imageId="x" * 40_000)),
+            "at most 32768 bytes": (CREATE, managed("x", ec2KeyPair="x" * 40_000)),
             "between Fargate and EC2": (UPDATE, it | {"computeResources": {"type": "EC2"}}),
             "replaces no machine": (UPDATE, it | {"updatePolicy": {"terminateJobsOnUpdate": True}}),
             "x does not exist": (UPDATE, {"computeEnvironment": "x"}),
@@ -212,6 +213,7 @@ async def test_its_limit_and_state_decide_how_many_jobs_run(tmp_path, autojump_c
 
 async def test_a_team_has_its_own_and_keeps_its_quota_in_the_operators(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, agents="a") as it:
+        await accept(it.here, "batch-capacity")
         await add_group(it.here, "sg-z", "zebra")
         await it.aws("owner", f"batch:{CREATE}", **managed(OWN, "EC2"))
         for operation, params in (
@@ -252,6 +254,7 @@ def in_order(*names):
 
 async def test_a_job_goes_to_the_first_environment_that_can_run_it(tmp_path, autojump_clock):
     async with serving(tmp_path) as (here, batch):
+        await accept(here, "batch-capacity")
 
         async def is_spot(**more):
             return await batch.submit(**more) in batch.state.jobs("spot_Batch")
@@ -278,6 +281,7 @@ async def test_a_job_goes_to_the_first_environment_that_can_run_it(tmp_path, aut
 
 async def test_a_full_environment_overflows_within_its_cluster(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, agents="a") as it:
+        await accept(it.here, "batch-capacity")
         await it.here.start_agent(memory_runtime(), "c", cpu=8192, attrs=AWSLOGS)
         for name in (OWN, "far", f"{OWN}2"):
             await it.aws("admin", f"batch:{CREATE}", **managed(name, "EC2"))
@@ -314,6 +318,7 @@ async def test_waiting_jobs_and_children_count_as_load(
 
 async def test_a_rule_uses_the_environments_that_its_target_was_checked_for(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, agents="a") as it:
+        await accept(it.here, "batch-capacity")
         for name in "abc":
             await it.aws("admin", f"batch:{CREATE}", **managed(name, "EC2"))
         await submit(it, "admin", "q", CLUSTER)
@@ -328,6 +333,7 @@ async def test_a_rule_uses_the_environments_that_its_target_was_checked_for(tmp_
 
 async def test_a_tenant_cannot_fire_unconfined_work_in_a_later_environment(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, agents="a") as it:
+        await accept(it.here, "batch-capacity")
         await it.aws("admin", f"batch:{CREATE}", **managed("data-e", "EC2"))
         await submit(it, "admin", "q", CLUSTER)
         queue = await it.aws("admin", "batch:UpdateJobQueue", jobQueue="q", **in_order("data-e", CLUSTER))
@@ -339,6 +345,7 @@ async def test_a_tenant_cannot_fire_unconfined_work_in_a_later_environment(tmp_p
 
 async def test_a_former_tenants_rule_does_not_create_a_deleted_cluster_again(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, agents="a") as it:
+        await accept(it.here, "batch-capacity")
         await it.aws("admin", f"batch:{CREATE}", **managed(kind="EC2"))
         await it.quota("data", cluster="e_Batch")
         queue = await it.aws("data", "batch:CreateJobQueue", jobQueueName="data", priority=1, **on("e"))

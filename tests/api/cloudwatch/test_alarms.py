@@ -26,6 +26,7 @@ from tests.api.virtual import Client, Failed, api_process
 from tests.support.alarms import alarm
 from tests.support.api.callers import arn, signed_by
 from tests.support.api.tenants import Refused, read, shared_cluster
+from tests.support.api.unenforced import accept
 from tests.support.controllers import run_controllers
 
 pytestmark = pytest.mark.slow
@@ -130,7 +131,8 @@ async def test_two_copies_follow_the_data_and_write_each_change_once_as_an_event
 async def test_a_new_process_does_not_take_its_short_history_of_a_queue_for_missing_data(
     tmp_path, autojump_clock
 ):
-    async with watched(tmp_path, Gauges()) as (_, call):
+    async with watched(tmp_path, Gauges()) as (here, call):
+        await accept(here, "alarm-metrics")
         rule = {**SIMPLE, "EvaluationPeriods": 3, "TreatMissingData": "breaching"}
         await call("PutMetricAlarm", AlarmName="own", **rule)
         await call("PutMetricAlarm", AlarmName="queue", **rule | {"Namespace": "AWS/SQS"})
@@ -220,6 +222,7 @@ async def test_what_is_put_is_described_filtered_tagged_and_deleted(tmp_path, au
         return [it["AlarmName"] for it in (await call(operation, **params))["MetricAlarms"]]
 
     async with watched(tmp_path) as (here, call):
+        await accept(here, "alarm-actions")
         more = {"AlarmDescription": "", "DatapointsToAlarm": 1, "TreatMissingData": "ignore", "Unit": "Count"}
         given = {
             "a/é: b": {**SIMPLE, **more, "AlarmActions": [TOPIC]},

@@ -11,6 +11,7 @@ from synod.cli.alarm import _cells
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import call_of, signed_by
 from tests.support.api.tenants import Refused, read, shared_cluster
+from tests.support.api.unenforced import accept
 
 INSIGHTS = "ECS/ContainerInsights"
 ONE = [{"MetricName": "m", "Value": 1}]
@@ -84,6 +85,7 @@ async def test_an_alarm_that_cannot_work_now_or_ever_is_warned_of(tmp_path, auto
     rule |= {"AlarmName": "a", "ComparisonOperator": "GreaterThanThreshold"}
     async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.run("data", "data-f")  # on an agent without a history
+        await accept(it.here, "alarm-metrics")
         for of, why, is_never in (
             (metric("AWS/ApplicationELB", "HTTPCode_Target_5xx_Count"), "HTTPCode_Target_5XX_Count", True),
             (metric("AWS/ECS", "CPUUtilization", ServiceName="a"), "ClusterName and ServiceName", True),

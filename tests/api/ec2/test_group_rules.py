@@ -13,6 +13,7 @@ from journal.offers import Offer, Put
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.ec2 import allow, code, listed, new_group, new_network, tcp
+from tests.support.api.unenforced import accept
 
 
 async def test_a_rule_is_the_same_in_every_form(tmp_path, autojump_clock):
@@ -59,6 +60,7 @@ async def test_a_rule_is_the_same_in_every_form(tmp_path, autojump_clock):
 
 async def test_a_rule_that_cannot_be_enforced_fails_the_whole_call(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
+        await accept(here, "vpc-isolation")
         ec2 = Client(app, "ec2")
         group, foreign = await new_group(ec2, "web"), (await new_network(ec2))["GroupId"]
         for expected, rules in {

@@ -9,6 +9,7 @@ from cluster.kinds import Kind
 from cluster.records.vpcs import SecurityGroup
 from tests.support.api.callers import call_of, model_of
 from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.api.unenforced import accept
 from tests.support.api.wire import received
 
 
@@ -35,6 +36,7 @@ async def test_a_team_finds_the_addresses_of_its_own_running_tasks(tmp_path, aut
     """These agents make no networks. The tasks of ``tests/conformance/test_dask.py`` have their own."""
     monkeypatch.setattr("cluster.records.ContainerInstance.reached_at", "10.5.0.2")
     async with shared_cluster(tmp_path) as it:
+        await accept(it.here, "unknown-security-groups")
         task, mine = await started(it, "data", assignPublicIp="ENABLED", securityGroups=["sg-1"])
         _, theirs = await started(it, "zebra")
         await it.run("data", "data-f")
@@ -62,6 +64,7 @@ async def test_a_group_is_not_shown_on_a_task_that_it_does_not_restrict(
     """A process of release 0.2.0 starts such a task too."""
     monkeypatch.setattr("cluster.records.ContainerInstance.reached_at", "10.5.0.2")
     async with shared_cluster(tmp_path) as it:
+        await accept(it.here, "unknown-security-groups")
         await started(it, "data", securityGroups=["sg-1", "sg-2"])
         await it.here.journal.put(Kind.SECURITY_GROUP.key("sg-1"), SecurityGroup(id="sg-1", name="a").pack())
         [one] = await described(it, "data")

@@ -12,12 +12,14 @@ from tests.api.virtual import Failed
 from tests.support.api.callers import model_of, sample
 from tests.support.api.ec2 import client, code, create, listed, new_group, new_network
 from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.api.unenforced import accept
 
 pytestmark = pytest.mark.slow
 
 
 async def test_every_change_is_refused_if_one_of_its_ids_is_another_owners(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, schedulers=0, agents="a") as it:
+        await accept(it.here, "vpc-isolation")
         data, zebra, admin, both = (client(it.app, name) for name in ("data", "zebra", "admin", "both"))
         own, theirs, operators = [await new_network(each) for each in (data, zebra, admin)]
         for owner, ids in ((data, own), (zebra, theirs), (admin, operators)):
@@ -61,6 +63,7 @@ async def test_every_change_is_refused_if_one_of_its_ids_is_another_owners(tmp_p
 async def test_a_team_leaves_room_for_the_others(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr("api.ec2.vpcs.VPC", VPC._replace(count_max=4))
     async with shared_cluster(tmp_path, agents="a") as it:
+        await accept(it.here, "vpc-isolation")
         codes = [
             await code(client(it.app, name)("CreateVpc", CidrBlock="10.0.0.0/16"))
             for name in ("data", "data", "data", "zebra")
@@ -70,6 +73,7 @@ async def test_a_team_leaves_room_for_the_others(tmp_path, autojump_clock, monke
 
 async def test_a_task_holds_its_subnet_until_it_has_stopped(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, agents="a") as it:
+        await accept(it.here, "vpc-isolation")
         data, admin = client(it.app, "data"), client(it.app, "admin")
         ids = await new_network(data)
         await it.define("ops", networkMode="awsvpc")
@@ -110,6 +114,7 @@ async def test_a_team_cannot_hold_another_teams_group(tmp_path, autojump_clock):
 
 async def test_a_team_cannot_hold_another_teams_subnet(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, agents="a") as it:
+        await accept(it.here, "vpc-isolation")
         vpc = {"subnets": ["any", (await new_network(client(it.app, "data")))["SubnetId"]]}
         await it.define("zebra-net", networkMode="awsvpc")
         with pytest.raises(Refused, match="ec2:CreateNetworkInterface"):
@@ -126,6 +131,7 @@ async def test_a_lookup_by_name_does_not_show_another_teams_id(tmp_path, autojum
 async def test_the_teams_of_one_pattern_have_one_share(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr("api.ec2.vpcs.VPC", VPC._replace(count_max=4))
     async with shared_cluster(tmp_path, agents="a") as it:
+        await accept(it.here, "vpc-isolation")
         it.app.api.teams.set_user("previews", ("pr*",))
         create = partial(client(it.app, "admin"), "CreateVpc", CidrBlock="10.0.0.0/16")
         for team, expected in (("pr1", ""), ("pr2", ""), ("pr3", "VpcLimitExceeded")):

@@ -8,6 +8,7 @@ from journal.offers import Offer, Put
 from tests.agent.world import world
 from tests.api.virtual import Client, api_process
 from tests.support.api.ec2 import code, create, listed, new_network
+from tests.support.api.unenforced import accept
 
 
 async def register(here, name, zone, subnet, **more):
@@ -53,6 +54,7 @@ async def test_default_blocks_hold_the_real_task_subnets_and_never_the_internet(
 
 async def test_what_cannot_be_true_is_refused_and_changes_nothing(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
+        await accept(here, "vpc-isolation")
         ec2 = Client(app, "ec2")
         ids, other = await new_network(ec2), await new_network(ec2)
         vpc = partial(ec2, "CreateVpc", CidrBlock="10.0.0.0/16")
@@ -88,6 +90,7 @@ async def test_what_cannot_be_true_is_refused_and_changes_nothing(tmp_path, auto
 
 async def test_a_network_is_taken_down_without_a_trace(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
+        await accept(here, "vpc-isolation")
         ec2 = Client(app, "ec2")
         ids = await new_network(ec2)
         vpc, gateway = ids["VpcId"], ids["InternetGatewayId"]
@@ -114,6 +117,7 @@ async def test_a_network_is_taken_down_without_a_trace(tmp_path, autojump_clock)
 
 async def test_another_table_becomes_the_main_one(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
+        await accept(here, "vpc-isolation")
         ec2 = Client(app, "ec2")
         [default] = (it["VpcId"] for it in await listed(ec2, "Vpcs"))
         own = await create(ec2, "Vpc", CidrBlock="10.0.0.0/16")
@@ -136,6 +140,7 @@ async def test_another_table_becomes_the_main_one(tmp_path, autojump_clock):
 
 async def test_a_load_balancer_shows_and_holds_its_network(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
+        await accept(here, "vpc-isolation")
         ec2 = Client(app, "ec2")
         ids, elb = await new_network(ec2), Client(app, "elbv2")
         subnet, group = ids["SubnetId"], ids["GroupId"]
@@ -150,6 +155,7 @@ async def test_a_load_balancer_shows_and_holds_its_network(tmp_path, autojump_cl
 
 async def test_a_vpc_has_an_acl_that_allows_everything(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
+        await accept(here, "vpc-isolation")
         ec2 = Client(app, "ec2")
         ids = await new_network(ec2)
         [acl] = await listed(ec2, "NetworkAcls", {"default": "true", "vpc-id": ids["VpcId"]})
@@ -176,6 +182,7 @@ async def test_a_balancers_private_link_setting_reads_back(tmp_path, autojump_cl
 
 async def test_an_acl_takes_only_rules_that_allow_everything(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
+        await accept(here, "vpc-isolation")
         ec2 = Client(app, "ec2")
         acl = (await new_network(ec2))["NetworkAclId"]
         inbound = partial(ec2, NetworkAclId=acl, Egress=False, RuleNumber=100)
@@ -204,6 +211,7 @@ async def test_an_acl_takes_only_rules_that_allow_everything(tmp_path, autojump_
 
 async def test_a_nat_gateway_is_a_way_out_that_holds_its_subnet_and_address(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
+        await accept(here, "vpc-isolation")
         ec2 = Client(app, "ec2")
         ids, other = await new_network(ec2), await new_network(ec2)
         subnet, address = {"SubnetId": ids["SubnetId"]}, {"AllocationId": ids["AllocationId"]}

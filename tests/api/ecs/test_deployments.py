@@ -7,6 +7,7 @@ import trio
 
 from tests.agent.world import memory_runtime
 from tests.api.events.world import site
+from tests.support.api.unenforced import accept
 
 ALARM = {"Namespace": "n", "MetricName": "m", "Statistic": "Sum", "Period": 60, "EvaluationPeriods": 1}
 
@@ -20,6 +21,7 @@ async def steady(path, **configuration):
         here.start(lambda: here.schedule("service", healthy_after_s=0.5, grace_s=600))
         await here.call("ecs:CreateService", serviceName="web", taskDefinition="f", desiredCount=1)
         await trio.sleep(3)
+        await accept(here.world, "unknown-alarms")
         await here.call("ecs:UpdateService", service="web", deploymentConfiguration=configuration)
         yield here
 

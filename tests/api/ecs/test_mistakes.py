@@ -28,6 +28,7 @@ from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.test_security_groups import network, service_cluster, target
 from tests.support.api.callers import call_of
 from tests.support.api.tenants import Refused
+from tests.support.api.unenforced import accept
 
 pytestmark = pytest.mark.slow
 
@@ -66,6 +67,7 @@ async def balance(it, group, groups=(), **listener):
 
 async def test_a_warning_is_announced_once_for_each_deployment_until_it_is_fixed(tmp_path, autojump_clock):
     async with service_cluster(tmp_path) as it:
+        await accept(it.here, "unknown-security-groups")
         await create(it, **network("a", "sg-typo", subnet="subnet-123"))
         group, subnet = await events(it)
         assert "group 'sg-typo' is not enforced" in group and "'subnet-123' does not exist" in subnet
@@ -81,6 +83,7 @@ async def test_a_warning_is_announced_once_for_each_deployment_until_it_is_fixed
 
 async def test_names_and_groups_that_cannot_work_are_announced(tmp_path, autojump_clock):
     async with service_cluster(tmp_path) as it:
+        await accept(it.here, "unknown-target-groups", "unknown-cloud-map", "service-connect-tls")
         await it.here.start_agent(memory_runtime(), "d", attrs={"synod.dns": "off"})
         await it.here.until_connected(2)
         port = {
@@ -175,6 +178,7 @@ def test_an_ssl_policy_is_known_by_its_form():
 
 async def test_in_a_created_vpc_mistakes_are_refused(tmp_path, autojump_clock):
     async with service_cluster(tmp_path, schedulers=0) as it:
+        await accept(it.here, "unknown-security-groups")
         await put(it, Kind.SUBNET, "n", Subnet(id="n", vpc_id="v", zone="a", cidr_block="10.0.0.0/24"))
         await put(it, Kind.SECURITY_GROUP, "g", SecurityGroup(id="g", name="db", vpc_id="v", team="zebra"))
         await create(it, **network("g", "sg-typo", subnet="n"))
@@ -216,6 +220,7 @@ async def environment(it, group, subnet="any"):
 @pytest.mark.parametrize("service", ["batch", "elbv2"])
 async def test_a_partial_update_must_fit_the_vpc_of_what_stays(tmp_path, autojump_clock, service):
     async with service_cluster(tmp_path, schedulers=0) as it:
+        await accept(it.here, "unknown-security-groups")
         for name in ("v1", "v2", "w1"):
             subnet = Subnet(id=f"n{name}", vpc_id=name[0], zone="a", cidr_block="10.0.0.0/24")
             await put(it, Kind.SUBNET, subnet.id, subnet)
@@ -250,6 +255,7 @@ async def test_a_partial_update_must_fit_the_vpc_of_what_stays(tmp_path, autojum
 
 async def test_a_stored_name_fails_no_call_that_does_not_mention_it(tmp_path, autojump_clock):
     async with service_cluster(tmp_path, schedulers=0) as it:
+        await accept(it.here, "unknown-security-groups")
         await create(it, **network("db"))
         await environment(it, "db")
         await it.aws("admin", "events:PutRule", Name="r", EventPattern='{"source": ["x"]}')
@@ -280,6 +286,7 @@ async def test_a_stored_name_fails_no_call_that_does_not_mention_it(tmp_path, au
 )
 async def test_a_rollback_restores_no_deleted_target_group(tmp_path, autojump_clock, port, kind, groups):
     async with service_cluster(tmp_path) as it:
+        await accept(it.here, "unknown-target-groups")
         crashed = ContainerState(phase=Phase.STOPPED, failed_to_start=True)
         it.runtime.on_start = lambda local, _: crashed if local.task.family == "e" else None
         breaker = {"deploymentCircuitBreaker": {"enable": True, "rollback": True}}

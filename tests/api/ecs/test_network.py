@@ -21,6 +21,7 @@ from cluster.records import (
 )
 from tests.api.world import Ecs, define
 from tests.support.api.states import state_of
+from tests.support.api.unenforced import accept_in
 from tests.support.waiting import until
 
 VPC = {
@@ -31,7 +32,8 @@ FARGATE = {"requiresCompatibilities": ["FARGATE"], "networkMode": "awsvpc", **SI
 Fails = Callable[..., Any]
 
 
-def test_a_fargate_task_runs_on_the_clusters_own_machines(ecs: Ecs) -> None:
+def test_a_fargate_task_runs_on_the_clusters_own_machines(served, ecs: Ecs) -> None:
+    accept_in(served.cluster, "unknown-security-groups")
     command = {"command": ["sleep", "600"], "portMappings": [{"containerPort": 80}]}
     arn = define(ecs, "fargate", container=command, **FARGATE)
     shown = ecs.describe_task_definition(taskDefinition=arn)["taskDefinition"]
@@ -55,7 +57,8 @@ def test_a_fargate_task_runs_on_the_clusters_own_machines(ecs: Ecs) -> None:
         ecs.stop_task(task=task["taskArn"])
 
 
-def test_a_service_on_a_fargate_capacity_provider(ecs: Ecs) -> None:
+def test_a_service_on_a_fargate_capacity_provider(served, ecs: Ecs) -> None:
+    accept_in(served.cluster, "unknown-security-groups")
     define(ecs, "spot", container={"command": ["sleep", "600"]}, **FARGATE)
     strategy = [{"capacityProvider": "FARGATE_SPOT", "weight": 1, "base": 0}]
     ecs.create_service(

@@ -13,6 +13,7 @@ from schedulers.main import controllers
 from tests.agent.world import CLUSTER
 from tests.api.test_security_groups import network, service_cluster
 from tests.support.api.tenants import shared_cluster
+from tests.support.api.unenforced import accept
 from tests.support.controllers import run_controllers
 
 pytestmark = pytest.mark.slow
@@ -38,6 +39,7 @@ def arn_of(kind, deployment):
 @pytest.mark.parametrize(("good", "bad"), [("old", "new"), ("", "new"), ("old", "")])
 async def test_a_rollback_restores_the_whole_revision(tmp_path, autojump_clock, good, bad):
     async with service_cluster(tmp_path) as it:
+        await accept(it.here, "unknown-target-groups", "unknown-cloud-map")
         crashed = ContainerState(phase=Phase.STOPPED, failed_to_start=True)
         it.runtime.on_start = lambda local, _: crashed if "b" in local.task.security_groups else None
         ports = {"portMappings": [{"containerPort": 80}]}

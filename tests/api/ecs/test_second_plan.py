@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.api.world import Ecs, define
+from tests.support.api.unenforced import accept_in
 
 Fails = Callable[..., str]
 
@@ -208,8 +209,10 @@ def test_zones_are_rebalanced_where_ecs_can(
 
 
 def test_a_load_balancer_names_a_container_and_port_that_are_there(
-    ecs: Ecs, planned: str, fails: Fails
+    served, ecs: Ecs, planned: str, fails: Fails
 ) -> None:
+    accept_in(served.cluster, "unknown-target-groups")
+
     def balanced(container: str, port: int) -> dict[str, Any]:
         target = {"targetGroupArn": "arn:x", "containerName": container, "containerPort": port}
         return {"cluster": planned, "loadBalancers": [target]}

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.api.world import Ecs, define, register
+from tests.support.api.unenforced import accept_in
 from tests.support.waiting import until
 
 Fails = Callable[..., Any]
@@ -36,8 +37,9 @@ def lone(ecs: Ecs) -> str:
 
 
 def test_a_deployment_configuration_as_ecs_answers_it_is_taken_and_comes_back(
-    ecs: Ecs, lone: str, fails: Fails
+    served, ecs: Ecs, lone: str, fails: Fails
 ) -> None:
+    accept_in(served.cluster, "unknown-alarms")
     call = {"cluster": lone, "taskDefinition": "rules", "desiredCount": 0}
     ecs.create_service(serviceName="config", deploymentConfiguration=CONFIGURATION, **call)
     answer = shown(ecs, lone, "config")["deploymentConfiguration"]

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.api.world import Ecs, Served, define, register
+from tests.support.api.unenforced import accept_in
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -35,7 +36,8 @@ def service_of(ecs: Ecs, cluster: str, name: str, **params: Any) -> dict[str, An
 # -- what is written -------------------------------------------------------------------------
 
 
-def test_a_service_is_shown_as_it_was_asked_for(ecs: Ecs, written: str) -> None:
+def test_a_service_is_shown_as_it_was_asked_for(served, ecs: Ecs, written: str) -> None:
+    accept_in(served.cluster, "unknown-target-groups")
     asked = {
         "desiredCount": 3,
         "deploymentConfiguration": {

@@ -22,6 +22,7 @@ from api.core.settings import LOGS_PATH
 from api.logs.patterns import matcher
 from cluster import keys
 from tests.api.world import KEYS, Ecs, Served, aws, define, run_synod
+from tests.support.api.unenforced import accept_in
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -245,7 +246,7 @@ def test_a_deleted_group_loses_its_lines_unless_it_is_protected(served: Served, 
     until(lambda: (folder / "0.log").stat().st_size < size)
 
 
-def test_a_groups_parameters_take_effect_or_are_refused(logs: Any, tasks: list[str]) -> None:
+def test_a_groups_parameters_take_effect_or_are_refused(served: Served, logs: Any, tasks: list[str]) -> None:
     def names(**filters: Any) -> list[str]:
         return [group["logGroupName"] for group in logs.describe_log_groups(**filters)["logGroups"]]
 
@@ -257,6 +258,7 @@ def test_a_groups_parameters_take_effect_or_are_refused(logs: Any, tasks: list[s
     assert "cold" in names(includeLinkedAccounts=True, accountIdentifiers=[arn.split(":")[4]])
     assert names(includeLinkedAccounts=True, accountIdentifiers=["9" * 12]) == []
     assert names(logGroupIdentifiers=[GROUP, arn], logGroupNamePrefix="co") == ["cold"]
+    accept_in(served.cluster, "kms")
     logs.create_log_group(logGroupName="keyed", kmsKeyId="key")
     assert logs.describe_log_groups(logGroupNamePrefix="keyed")["logGroups"][0]["kmsKeyId"] == "key"
 

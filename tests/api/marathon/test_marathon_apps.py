@@ -19,6 +19,7 @@ from tests.agent.world import CLUSTER
 from tests.support.api.marathon import Refused, app, serving
 from tests.support.api.marathon import changed_max as changed_max
 from tests.support.api.rivals import always_two
+from tests.support.api.unenforced import accept
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("rivalry")]
 
@@ -306,6 +307,7 @@ async def test_two_changes_at_once_get_different_ports_and_one_lock(tmp_path, au
 
 async def test_an_app_keeps_the_port_of_a_target_group_that_ecs_gave_it(tmp_path, autojump_clock):
     async with serving(tmp_path) as m:
+        await accept(m.here, "unknown-target-groups")
         await m.deployed("POST", "apps", app("/web"))
         group = "arn:aws:elasticloadbalancing:us-east-1:123456789012:targetgroup/web/1"
         entry = {"targetGroupArn": group, "containerName": "main", "containerPort": 10000}
@@ -341,3 +343,25 @@ async def test_a_task_has_the_version_that_was_made_in_the_same_millisecond(tmp_
         await trio.sleep_until(30.0006)
         scaled = await m.deployed("PUT", "apps/web", {"instances": 1})
         assert [task["version"] for task in (await m.app("web"))["tasks"]] == [scaled["version"]]
+
+
+async def test_scheduling_that_would_be_ignored_is_refused_until_it_is_accepted(tmp_path, autojump_clock):
+    asked = {"/a": {"unreachableStrategy": "disabled"}, "/b": {"constraints": [["rack", "GROUP_BY", "3"]]}}
+    async with serving(tmp_path, "a") as m:
+        for id, fields in asked.items():
+            with pytest.raises(Refused, match="accept marathon-scheduling"):
+                await m("POST", "apps", app(id, instances=0, **fields))
+        await accept(m.here, "marathon-scheduling")
+        for id, fields in asked.items():
+            await m.deployed("POST", "apps", app(id, instances=0, **fields))
+        await m.here.journal.delete(Kind.ACCEPTANCE.key("marathon-scheduling"))
+        await m.deployed("PUT", "apps/b", {"cmd": "other"})
+
+
+async def test_force_pull_image_reaches_the_task(tmp_path, autojump_clock):
+    async with serving(tmp_path, "a") as m:
+        container = {"docker": {"image": "web", "forcePullImage": True}}
+        await m.deployed("POST", "apps", app("/a", instances=0, container=container))
+        definition = (await m.here.now()).definition((await m.service("a")).task_definition)
+        [main] = definition.record.container_definitions
+        assert main.always_pulls and main.extra["versionConsistency"] == "disabled"

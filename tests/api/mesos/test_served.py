@@ -116,6 +116,9 @@ def test_after_kill_9_of_its_master_a_framework_finds_everything_at_another(serv
             "TASK_LOST",
             "TASK_RUNNING",
         )
+        patient = {"task_id": value("stays"), "kill_policy": {"grace_period": {"nanoseconds": 60e9}}}
+        refused = after.post("KILL", patient)
+        assert refused.status_code == 400 and "accept mesos-kill-policy" in refused.text
         after.call("KILL", {"task_id": value("stays")})
         assert after.status("stays")["state"] == "TASK_KILLED"
     until(lambda: served.is_gone(after.id), "a framework that leaves with no failover timeout is removed")

@@ -21,6 +21,7 @@ from tests.agent.world import world
 from tests.api.virtual import Client as VirtualClient
 from tests.api.virtual import Failed, api_process, call_with
 from tests.api.world import KEYS, Ecs, Served, aws, define, run_synod
+from tests.support.api.unenforced import accept_in
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -202,7 +203,8 @@ def test_secrets_are_sorted_and_searched_as_in_aws(manager: Client) -> None:
     assert refused(manager.list_secrets, NextToken="x")[0] == "InvalidNextTokenException"
 
 
-def test_an_empty_secret_is_created_once_and_its_first_version_is_current(manager: Client) -> None:
+def test_an_empty_secret_is_created_once_and_its_first_version_is_current(served, manager: Client) -> None:
+    accept_in(served.cluster, "kms")
     request = {"Name": "hollow", "KmsKeyId": "alias/mine", "ClientRequestToken": str(uuid.uuid4())}
     assert manager.create_secret(**request)["ARN"] == manager.create_secret(**request)["ARN"]
     assert refused(manager.create_secret, Name="hollow")[0] == "ResourceExistsException"

@@ -31,6 +31,7 @@ from tests.harness.sets import long
 from tests.support.api.marathon import app, serving
 from tests.support.api.projects import member, spec
 from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.api.unenforced import accept
 from tests.support.controllers import run_controllers
 
 pytestmark = pytest.mark.slow
@@ -456,6 +457,7 @@ async def test_a_scale_in_frees_a_deployment_that_ran_out_of_quota_halfway(tmp_p
 
 async def test_a_new_api_process_ends_no_bake_time_before_it_knows_the_queue(tmp_path, autojump_clock):
     async with site(tmp_path, count=1, schedulers=1) as it, trio.open_nursery() as nursery:
+        await accept(it.shared.here, "alarm-metrics")
         alarm = SIMPLE | {"Namespace": "AWS/SQS", "EvaluationPeriods": 3}
         await it.aws("admin", "cloudwatch:PutMetricAlarm", AlarmName="high", **alarm)
         await it.release()

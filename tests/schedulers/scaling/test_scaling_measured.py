@@ -19,6 +19,7 @@ from schedulers.scaling.observe import ALARMS_READ_MAX
 from tests.agent.world import CLUSTER
 from tests.schedulers.scaling.test_scaling_controller import NAME, TARGET, site
 from tests.support.api.callers import arn
+from tests.support.api.unenforced import accept
 from tests.support.controllers import run_controllers
 
 pytestmark = pytest.mark.slow
@@ -103,6 +104,7 @@ async def test_the_last_task_goes_only_if_an_alarm_sees_work_without_it(
 ):
     async with measured(tmp_path) as (it, readings):
         await it.autoscale(minimum=0, maximum=9, cpu=50, scale_in_after_s=10)
+        await accept(it.shared.here, "alarm-metrics")
         await it.step_on(*metric)
         assert await it.after(40) == count
         await it.alarm()

@@ -82,6 +82,8 @@ REFUSES = {
     "service rollback web": "has no service web",
     "service rm web": "has no service web",
     "expose web --port 8080": "has no service web",
+    "unenforced accept km": "no protection 'km'",
+    "unenforced refuse km": "no protection 'km'",
     "lb forget edge": "no balancer edge",
     "lb acme --contact nobody": "must be an email address",
     "instance drain 3f2a": "has no container instance 3f2a",

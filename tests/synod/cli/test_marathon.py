@@ -208,7 +208,11 @@ def test_a_group_file_is_applied_in_order_while_no_marathon_process_runs(maratho
     assert "file--db" in must("service", "list"), "nothing is deleted"
 
     file.write_text(json.dumps({"id": "/file", "apps": [{**db, "backoffSeconds": 5}]}))
+    with pytest.raises(AssertionError, match="synod unenforced accept marathon-scheduling"):
+        must("apply", str(file))
+    must("unenforced", "accept", "marathon-scheduling")
     assert "nothing to change" in must("apply", str(file))
+    must("unenforced", "refuse", "marathon-scheduling")
     file.write_text(json.dumps({"id": "/file", "apps": [{**db, "tty": True}]}))
     with pytest.raises(AssertionError, match=r"group.json:/apps\(0\)/tty: not supported"):
         must("apply", str(file))
