@@ -28,8 +28,8 @@ from api.stream.route import Stream
 from cluster.controller import Controller
 from cluster.controller.program import run_watched
 from cluster.controller.runtime import Runtime
+from cluster.deployments.exposed_secrets import CHECK_EVERY_S, unsafe_projects
 from cluster.feed import SharedFeed, share
-from cluster.secrets.exposed import CHECK_EVERY_S, unsafe_projects
 from cluster.status import unenforced
 from journal.client import Journal
 from journal.collector import calm_the_collector

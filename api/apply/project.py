@@ -27,11 +27,11 @@ from api.ecs.find import require_cluster
 from cluster import offers
 from cluster.containers.confinement import Confinement, hazards_of, owner_of
 from cluster.containers.runtimes import DOCKER, PROCESS, needs_container
+from cluster.deployments.exposed_secrets import exposed_in
 from cluster.deployments.projects import is_active, service_name, services_of
 from cluster.keys import check_name
 from cluster.records import InstanceStatus, Service, ServiceStatus
 from cluster.records.services import Condition
-from cluster.secrets.exposed import exposed_in
 from cluster.state import ServiceView
 from cluster.storage.handover import Handover, handover, unstopped
 

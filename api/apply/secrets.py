@@ -20,13 +20,13 @@ from api.compose.project import OWN_SECRET, Member
 from api.secretsmanager.lookup import arn_of
 from api.secretsmanager.rights import need_on
 from cluster import keys
+from cluster.deployments.exposed_secrets import is_exposed
 from cluster.deployments.projects import is_active, projects_of, services_of
 from cluster.kinds import digest
 from cluster.records import Tag, TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions, options_in
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets import references, store
-from cluster.secrets.exposed import is_exposed
 from cluster.secrets.references import CURRENT, Reference, SecretMissing
 from cluster.secrets.store import SECRETS
 from cluster.secrets.versions import VALUE_BYTES_MAX, VERSIONS_MAX, NameRefused, new_secret, with_version

@@ -15,6 +15,7 @@ from agent.client.reach import AgentAway
 from agent.client.volumes import AgentFailed, Inspected, VolumeClient
 from agent.volumes.archive import Checksum
 from cluster import keys, offers
+from cluster.deployments.host_paths import why_not_moved
 from cluster.feed import ClusterFeed
 from cluster.offers.shares import release_hold
 from cluster.offers.tasks import stopping
@@ -25,7 +26,6 @@ from cluster.records.pins import Pinned
 from cluster.records.shares import SERVICE
 from cluster.state import At, ClusterState, InstanceView, TaskView
 from cluster.status.volume_rows import known_names, mounting_services, partial_copies
-from cluster.storage.host_paths import why_not_moved
 from cluster.storage.volumes import (
     SHOWN,
     copies,

@@ -13,10 +13,10 @@ from api.compose.load import File, Source, load
 from api.compose.translate.placement import DISTINCT
 from cluster import keys
 from cluster.containers.runtimes import RUNTIME_LABEL
+from cluster.deployments.exposed_secrets import unsafe_projects
 from cluster.fit.demands import NEWER_OPTIONS, OPTIONS
 from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions
 from cluster.records.container_options import File as Copied
-from cluster.secrets.exposed import unsafe_projects
 from journal.client import Journal
 from journal.offers import prefix_range
 from journal.security.vault import Vault

@@ -15,8 +15,8 @@ from typing import NamedTuple
 from api.compose.project import OWN_SECRET
 from api.compose.translate.draft import Draft
 from api.compose.translate.section import Section
+from cluster.deployments.exposed_secrets import SECRETS_FOLDER
 from cluster.records.container_options import File
-from cluster.secrets.exposed import SECRETS_FOLDER
 from cluster.secrets.versions import VALUE_BYTES_MAX
 from journal.util.lazy import dataclass
 
