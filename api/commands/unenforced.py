@@ -22,6 +22,7 @@ async def list_unenforced(session: Session) -> Json:
 async def put_unenforced(session: Session, *, names: tuple[str, ...] = (), accepted: bool = False) -> Json:
     """Accept protections as unenforced, or refuse them again. Returns their rows."""
     await session.permissions.require_all([Need("*")])
+    await session.feed()
     known = [protection.value for protection in Protection]
     for name in names:
         if name not in known:
@@ -29,7 +30,6 @@ async def put_unenforced(session: Session, *, names: tuple[str, ...] = (), accep
     record = Acceptance(accepted_at=session.wall()).pack()
     keys = map(Kind.ACCEPTANCE.key, dict.fromkeys(names))
     if mutations := tuple(Put(key, record) if accepted else Delete(key) for key in keys):
-        await session.feed()
         await (await session.context()).commit(lambda _: Offer(mutations, label="synod unenforced"))
     return {
         "protections": [

@@ -183,6 +183,7 @@ READS = (
     "pool show batch",
     "framework list",
     "alarm list",
+    "unenforced list",
     "cron runs nightly",
     "project list",
     "project show shop",
