@@ -14,13 +14,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from journal.security.exposure_file import CLOSED, EXPOSURE, KEPT_OPEN, KEPT_SHARED, record_exposure
 from journal.security.owner import resolves_to_loopback
 from journal.util.endpoints import host_port
-from journal.util.files import exists, write_synced
+from journal.util.files import exists
 
-EXPOSURE = "exposure"
-"""The file in a data directory that holds one of these."""
-CLOSED, KEPT_OPEN, KEPT_SHARED = b"closed\n", b"kept open\n", b"kept open to local users\n"
 GUIDE = "docs/guides/security.md"
 OPEN_BY_NAME = f"--tls off serves other machines without authentication: give it an identity ({GUIDE})"
 OPEN_SINCE_UPGRADE = (
@@ -123,11 +121,3 @@ def named_peer_port(option: str, address: str, endpoints: tuple[str, ...]) -> di
     if address:
         return {} if address == "off" else named(option, address)
     return {f"its port on the network of {endpoint} ({option})": endpoint for endpoint in endpoints}
-
-
-def record_exposure(folder: Path, exposure: bytes = CLOSED) -> None:
-    """Write a directory's ``EXPOSURE`` if it changed. On a full disk, a later start does."""
-    file = folder / EXPOSURE
-    with suppress(OSError):
-        if not exists(file) or file.read_bytes() != exposure:
-            write_synced(file, exposure, f"{EXPOSURE}.new")

@@ -42,7 +42,7 @@ import trio
 from journal.errors import DataFolderError, RevisionCompacted, RevisionInFuture, SnapshotDamaged
 from journal.model.witness import MARKED_AT_MAX, marked_at, new_mark
 from journal.paxos.membership import Member, Membership
-from journal.program.exposure import record_exposure
+from journal.security.exposure_file import record_exposure
 from journal.snapshots.file import reading
 from journal.snapshots.format import FORMAT_NEWER, Header, predates_1_1, read_end
 from journal.snapshots.origin import Origin, write_origin

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from journal.util.files import exists
-lazy from journal.program.exposure import EXPOSURE, record_exposure
+lazy from journal.security.exposure_file import EXPOSURE, record_exposure
 
 _OWN = ("cluster.json", "cluster.lock", "provider.lock", "logs", "identity", "node-*", "balancer-*")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from journal.offers import Offer, Put
-from journal.program.exposure import CLOSED, EXPOSURE
+from journal.security.exposure_file import CLOSED, EXPOSURE
 from journal.security.keyring import Keyring
 from journal.security.recovery import (
     Contents,
