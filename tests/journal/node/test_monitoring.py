@@ -8,9 +8,11 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
+from journal.http import Door
 from journal.program import monitoring
 from journal.program.logs import get_logger
 from journal.program.monitoring import Monitoring
+from journal.security.credentials import Tls
 from tests.support.journal.http import ask, request
 
 
@@ -21,7 +23,7 @@ async def test_monitoring_server_logs_once_that_its_port_is_in_use_and_binds_it_
     with trio.fail_after(20), capture_logs() as logs:
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = other.getsockname()[1]
-            nursery.start_soon(Monitoring("agent", get_logger()).serve, f"127.0.0.1:{port}")
+            nursery.start_soon(Monitoring("agent", get_logger()).serve, f"127.0.0.1:{port}", Door(), Tls.OFF)
             while not logs:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             await trio.sleep(0.1)
