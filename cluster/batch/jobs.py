@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 from dataclasses import replace
 
 from cluster import keys
+from cluster.batch.submission import SLURM_ID_FIRST, SLURM_IDS
 from cluster.codec import RecordInvalid
 from cluster.excerpt import Excerpt
 from cluster.feed import Feed
@@ -18,8 +19,6 @@ from journal.client import Journal
 from journal.offers import prefix_range
 
 PAGE_TASKS = 500
-SLURM_ID_FIRST, SLURM_IDS = 1_000_000, 1_000_000_000
-"""Slurm's ids are numbers, and programs take their last four digits. Synod's end in hexadecimal digits."""
 
 
 class JobNotFound(ClusterError):

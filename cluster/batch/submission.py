@@ -19,6 +19,8 @@ MAIN = "main"
 """The name of a task's own container. In overrides it stands for a definition's first essential one."""
 NAME_CHARACTERS_MAX = 128
 DURATION_S_MAX = 365 * 86_400
+SLURM_ID_FIRST, SLURM_IDS = 1_000_000, 1_000_000_000
+"""Slurm's ids are numbers, and programs take their last four digits. Synod's end in hexadecimal digits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,7 +9,6 @@ import math
 import posixpath
 import re
 from dataclasses import replace
-from pathlib import PurePosixPath
 from typing import Any
 
 from api.files.shape import Unfit, as_map, flag, items, join, said, structure
@@ -103,7 +102,7 @@ def outlasts_task(task: Fields, path: str) -> bool:
     kept += [f"{launch.IN_CONTAINER}/{name}" for name in ("output", "checkpoint")]
     kept += [launch.FILES_IN_CONTAINER] * task.get("files", flag, False)
     return not has_own_root(task) or any(
-        PurePosixPath(posixpath.normpath(path)).is_relative_to(top) for top in kept
+        f"{posixpath.normpath(path)}/".startswith(f"{posixpath.normpath(top)}/") for top in kept
     )
 
 

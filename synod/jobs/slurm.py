@@ -11,8 +11,7 @@ from typing import Any, NamedTuple
 
 from api.files.json_text import InputInvalid
 from api.files.shape import Unfit, said
-from cluster.batch.jobs import SLURM_ID_FIRST, SLURM_IDS
-from cluster.batch.submission import NAME_CHARACTERS_MAX
+from cluster.batch.submission import NAME_CHARACTERS_MAX, SLURM_ID_FIRST, SLURM_IDS
 from cluster.kinds import NAME
 from cluster.records.jobs import Awaited, Dependency
 from cluster.syntax import numbers
