@@ -126,8 +126,7 @@ class Machines:
         told = ("--endpoints", NODE, "--dir", str(self.folder / name), "--introspection", "off")
         own = (
             "--no-confine",
-            "--task-subnet",
-            subnet,
+            *(("--task-subnet", subnet) if subnet else ()),
             "--attributes",
             f"machine={number}",
             "--cpu",

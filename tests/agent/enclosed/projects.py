@@ -287,7 +287,9 @@ async def the_networks_of_one_engine_are_closed_too(machines: Engines) -> None:
     """Its agent has no subnet. It is the third one, on the first machine."""
     docker = ("--docker-socket", str(machines.sockets[1]), "--pull", "prefer-cached")
     machines.sockets[3] = machines.sockets[1]
-    machines.start_agent(3, "", "--runtime", "process,docker", *docker, name="alone", inside=1)
+    machines.start_agent(
+        3, "", "--runtime", "process,docker", "--ignore-images", *docker, name="alone", inside=1
+    )
     async with connect([NODE], identity=machines.operator) as journal, follow(journal) as feed:
         with trio.fail_after(2 * DEADLINE_S):
             it, process = Project(machines, journal, feed), defined("process", "exec sleep 600")
