@@ -71,12 +71,12 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
 
 ALL_KEYS: Final = ("**",)
 
-WIREGUARD_KEY: Final = "synod/wireguard"
+WIREGUARD_KEY: Final = "synod/choices/wireguard"
 """Has the ``--wireguard`` that a machine follows when it joins."""
 _AGENT_READS: Final = dict.fromkeys(filter(None, (kind.declared.agent_reads for kind in Kind)))
 READS: Final[Mapping[Role, tuple[str, ...]]] = {
     **dict.fromkeys(Role, ALL_KEYS),
-    Role.AGENT: (*_AGENT_READS, WIREGUARD_KEY),
+    Role.AGENT: (*_AGENT_READS, "synod/choices/*"),
     Role.APP: (),
 }
 

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from cluster.access.roles import WIREGUARD_KEY
+from cluster.access.roles import READS, WIREGUARD_KEY, Keys
 from journal import sync
 from journal.client import connect
+from journal.security.identity import Role
 from synod.local import LocalCluster
 from synod.machine import encryption, roster, running
 from synod.machine.folder import FOLDER_VARIABLE, MachineError, MachineFolder
@@ -80,3 +81,7 @@ def test_earlier_clusters_and_workers_keep_their_setting(folder: MachineFolder) 
     (folder.path / "agent").mkdir()
     (folder.path / "agent" / "agent.json").touch()
     assert not encryption.follow_cluster(folder, JOINER).wireguard
+
+
+def test_a_worker_may_read_the_choice() -> None:
+    assert Keys(READS[Role.AGENT], "i-1").has(WIREGUARD_KEY.encode())
