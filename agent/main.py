@@ -19,9 +19,9 @@ from agent.control.presence import AgentError, Deregistered, Foreign, SubnetTake
 from agent.control.succession import succeed
 from agent.decide.ignored_images import KEPT, UNSAFE, image_setting
 from agent.decide.subnets import AUTO
-from agent.defaults import with_defaults
 from agent.features import Feature
 from agent.features.credentials import TaskCredentials
+from agent.features.defaults import with_defaults
 from agent.features.directories import JobDirectories
 from agent.features.disk import Disk
 from agent.features.dns import Dns

@@ -98,7 +98,7 @@ class AgentOptions(ProgramOptions):
     confine: bool = False
     """Run only tasks that cannot take this machine over: ``cluster.containers.confinement``."""
     confines_by_default: bool = False
-    """Nobody has chosen: ``agent.defaults`` sets ``confine``."""
+    """Nobody has chosen: ``agent.features.defaults`` sets ``confine``."""
     allowed_users: tuple[str, ...] = ()
     """Values of ``user`` that confined processes may have, besides nobody."""
     docker_socket: Path = SOCKET_DEFAULT
@@ -119,7 +119,7 @@ class AgentOptions(ProgramOptions):
     "": nobody has chosen, so it is ``auto``."""
     dynamic_ports: str = ""
     """Who reaches tasks' dynamic host ports and own addresses: the cluster (``private``) or everybody
-    (``public``). "": see ``agent.defaults``."""
+    (``public``). "": see ``agent.features.defaults``."""
     dns: str = OFF
     """Where the DNS server listens, ``[address:]port``, or ``off``."""
     dns_upstreams: tuple[str, ...] = ()

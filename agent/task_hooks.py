@@ -13,13 +13,14 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from functools import cached_property
 from pathlib import Path
+from typing import Protocol
 
 import trio
 
 from agent.decide.model import ContainerState, Given, LocalTask
+from agent.decide.private_ports import HostPort
 from agent.decide.resolvers import Resolvers
 from agent.decide.statuses import with_reason
-from agent.net.port_guard import PortGuard
 from agent.runtime import Runtime
 from cluster.records import TaskStatus
 from journal.program.logs import get_logger
@@ -168,6 +169,15 @@ def _log_failure(hook: str, task: str, error: BaseException) -> None:
     get_logger().error("machine.refused", action=hook, task=task, reason=str(error))
 
 
+class ClosesPorts(Protocol):
+    """What runtimes use of ``agent.net.port_guard.PortGuard``."""
+
+    @property
+    def needs_loopback(self) -> bool: ...
+
+    async def close(self, task: str, ports: Set[HostPort]) -> None: ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Link:
     """What a runtime asks of its agent. Only the last fields have defaults, for earlier callers."""
@@ -195,7 +205,7 @@ class Link:
     """Returns the cluster's credentials for an image's registry."""
     on_failed_inspection: Callable[[str], None] | None = None
     """Hears the task."""
-    port_guard: Callable[[], PortGuard | None] = lambda: None
+    port_guard: Callable[[], ClosesPorts | None] = lambda: None
     """Returns None if dynamic host ports are public."""
 
 

@@ -34,8 +34,8 @@ from agent.host.cgroups import Cgroups
 from agent.host.folder import container_folder
 from agent.mesos import fetching
 from agent.net.network import TaskNetwork
-from agent.net.port_guard import LOOPBACK, PortGuard
-from agent.task_hooks import Link
+from agent.net.port_guard import LOOPBACK
+from agent.task_hooks import ClosesPorts, Link
 from cluster.records import ContainerDefinition, NetworkBinding
 from cluster.syntax.networks import ROUTED, names_in
 from journal.util.lazy import dataclass
@@ -165,7 +165,7 @@ class Creator:
 
 
 async def _close_dynamic_ports(
-    config: dict[str, Any], task: str, container: ContainerDefinition, guard: PortGuard
+    config: dict[str, Any], task: str, container: ContainerDefinition, guard: ClosesPorts
 ) -> None:
     """Have the firewall close the dynamic ports of a create call, or bind them to loopback in it."""
     dynamic = list(dynamic_bindings(config, container))

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.defaults import KEPT_UNCONFINED, with_defaults
+from agent.features.defaults import KEPT_UNCONFINED, with_defaults
 from agent.host.confine import NOTE
 from agent.host.folder import AgentFolder, FolderError
 from agent.options import AgentOptions
