@@ -127,6 +127,15 @@ def joined(by_runtime: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
     return found
 
 
+def store_limits(options: AgentOptions) -> Limits:
+    """Return the limits of the agent's store of logs."""
+    return Limits(
+        days=options.keep_logs_days,
+        bytes_max=options.kept_logs_bytes_max,
+        plain_bytes_max=options.log_bytes_max * options.log_files_max,
+    )
+
+
 def _bounds(options: AgentOptions) -> Bounds:
     if options.reserve_for is None:
         return UNBOUNDED
@@ -156,7 +165,9 @@ class _Opener:
             self.folder.path,
             environment=self.environment,
             # What is collected is deleted from a spool, so it can be as large as the store at no cost.
-            logs=replace(logs, buffer_bytes_max=max(logs.buffer_bytes_max, Limits.of(options).nominal_bytes)),
+            logs=replace(
+                logs, buffer_bytes_max=max(logs.buffer_bytes_max, store_limits(options).nominal_bytes)
+            ),
             cgroups=cgroups,
             bounds=self.bounds,
             file_systems=options.task_file_systems,

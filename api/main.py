@@ -23,6 +23,7 @@ from api.core.calls import Api, Service
 from api.core.live import LiveState
 from api.core.ports import Dialect, port
 from api.core.settings import CONNECTIONS_SHARE, ApiSettings
+from api.logs.leaving import empty_of_logs
 from api.services import BUILTIN, SERVICES, event_hub, routes
 from api.stream.route import Stream
 from cluster.controller import Controller
@@ -229,6 +230,7 @@ def _bare_app(
         log=get_logger(),
         teams=gate.teams,
         access=access,
+        empty_of_logs=empty_of_logs,
     )
     audit_log = options.audit_log or (access.credentials.folder / AUDIT_LOG_PATH if access else None)
     return App(api, (), gate, ApiAudit(audit_log, BUILTIN.secret_reads, BUILTIN.sessions), clock=clock)

@@ -10,7 +10,7 @@ import trio
 
 from agent.client.ask import Agents
 from agent.client.reach import AgentAway
-from agent.logs.archive import Kept
+from agent.logs.kept import Kept
 from agent.logs.lines import Lines, Wanted
 from agent.logs.serve import MOVED_PATH, PATH, PUSHED_PATH, STREAMS_PATH
 from cluster.records import InstanceStatus

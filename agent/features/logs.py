@@ -12,18 +12,18 @@ import trio
 from agent.decide.model import ContainerState, LocalTask
 from agent.features import Context, Feature
 from agent.features.store import Store
-from agent.logs.archive import Kept
 from agent.logs.engine import of_engine
 from agent.logs.handover import Handover
 from agent.logs.intake import Intake
 from agent.logs.keeper import RULES_S, LogKeeper
+from agent.logs.kept import Kept
 from agent.logs.lines import Lines, Wanted
-from agent.logs.parcels import parcel_of
+from agent.logs.packing import parcel_of
 from agent.logs.preface import with_preface
-from agent.logs.retention import Limits
 from agent.logs.rules import read_rules
 from agent.logs.serve import PATHS, answering
 from agent.repeat import repeat
+from agent.runtimes import store_limits
 from agent.serve.listener import Route
 from agent.store.job_logs import OF_JOBS_PART, JobLogs, Origin
 from cluster import keys
@@ -39,7 +39,7 @@ class Logs(Feature):
     def __init__(self, context: Context, keeper: LogKeeper) -> None:
         super().__init__(context)
         self._keeper = keeper
-        bytes_max = Limits.of(context.options).nominal_bytes // OF_JOBS_PART
+        bytes_max = store_limits(context.options).nominal_bytes // OF_JOBS_PART
         self._of_jobs = JobLogs(context.folder.path, bytes_max, context.feature(Store).keeper.blobs)
         handover = Handover(
             keeper=keeper,
@@ -65,7 +65,7 @@ class Logs(Feature):
     @classmethod
     async def open(cls, context: Context) -> Self:
         options, agent, folder = context.options, context.agent, context.folder.path
-        limits = Limits.of(options)
+        limits = store_limits(options)
         context.watched.unsafe.extend(limits.unsafe())
         source = None if context.engine is None else with_preface(folder, of_engine(context.engine))
         states, adopted, log = agent.machine.containers, agent.machine.adopted, context.log

@@ -46,8 +46,8 @@ class MemoryLimits(Feature):
             return
         for task, used in (await trio.to_thread.run_sync(_measure, leaders)).items():
             for container in over_limit(agent.local[task], used) if task in agent.local else ():
-                state = agent.machine.containers.get((task, container))
-                if state is not None and state.pid == leaders[task, container]:  # it was not restarted since
+                latest = agent.machine.containers.get((task, container))
+                if latest and latest.pid == leaders[task, container]:  # it was not restarted since
                     await self._kill(task, container)
 
     async def _kill(self, task: str, container: str) -> None:

@@ -1,4 +1,4 @@
-"""The streams that earlier agents archived, and ``Kept``, which is how an agent lists a stream.
+"""The streams that earlier agents archived, and how the store's streams are listed beside them.
 
 An archived stream has a directory, ``<task>.<container>``, with its lines in compressed parts and
 ``stream.json``; without that file it is an interrupted copy. Nothing is written in this format any more:
@@ -11,72 +11,32 @@ import gzip
 import json
 import shutil
 import zlib
-from collections.abc import Generator, Mapping
-from dataclasses import asdict
+from collections.abc import Generator
 from pathlib import Path
 from typing import Any
 
+from agent.logs.kept import Kept
 from agent.logs.lines import DAMAGED, Batch, Line, notice
 from agent.logs.store import Stream
-from journal.util.lazy import dataclass
 
 ARCHIVE = "streams"
 """The archive's directory in the agent's."""
 _ABOUT = "stream.json"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Kept:
-    """A stream that an agent has."""
-
-    group: str
-    name: str
-    task: str
-    container: str
-    created_ms: int
-    """When its container started."""
-    ended_ms: int
-    """When its last line came, or its container ended."""
-    size: int = 0
-    """Bytes on the disk."""
-    parts: tuple[tuple[int, int, int], ...] = ()
-    """Of each archived part: the place of its first line, the end of its last, and when that one came."""
-    first_ms: int = 0
-    """When its oldest stored line came; 0 if that is not known."""
-    cluster: str = ""
-    """That of its task, if it was moved here from another machine."""
-    job: str = ""
-    team: str = ""
-    has_failed: bool = False
-    """These three are set while the log of a job's task, which is in no group, is handed over."""
-
-    @classmethod
-    def of(cls, stream: Stream) -> Kept:
-        about = stream.about
-        return cls(
-            group=about.group,
-            name=about.name,
-            task=about.task,
-            container=about.container,
-            created_ms=about.created_ms,
-            ended_ms=stream.last_ms or about.created_ms,
-            size=stream.size,
-            first_ms=stream.segments[0].first_ms if stream.has_lines else 0,
-        )
-
-    def to_map(self) -> dict[str, Any]:
-        return asdict(self)
-
-    @classmethod
-    def from_map(cls, told: Mapping[str, Any]) -> Kept:
-        """Raises ``ValueError``, ``TypeError`` or ``KeyError``."""
-        texts = {name: str(told[name]) for name in ("group", "name", "task", "container")}
-        texts |= {name: str(told.get(name, "")) for name in ("cluster", "job", "team")}
-        numbers = {name: int(told[name]) for name in ("created_ms", "ended_ms", "size")}
-        parts = tuple((int(first), int(end), int(last_ms)) for first, end, last_ms in told["parts"])
-        numbers["first_ms"] = int(told.get("first_ms", 0))
-        has_failed = bool(told.get("has_failed"))
-        return cls(**texts, **numbers, parts=parts, has_failed=has_failed)  # type: ignore[arg-type]
+def kept_of(stream: Stream) -> Kept:
+    """Return how a stream of the store is listed."""
+    about = stream.about
+    return Kept(
+        group=about.group,
+        name=about.name,
+        task=about.task,
+        container=about.container,
+        created_ms=about.created_ms,
+        ended_ms=stream.last_ms or about.created_ms,
+        size=stream.size,
+        first_ms=stream.segments[0].first_ms if stream.has_lines else 0,
+    )
 
 
 def archived(archive: Path) -> dict[tuple[str, str], Kept]:

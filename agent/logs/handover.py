@@ -22,11 +22,12 @@ from typing import Protocol
 import msgpack
 import trio
 
-from agent.logs.archive import Kept
 from agent.logs.keeper import LogKeeper, ReadRules
+from agent.logs.kept import Kept
 from agent.logs.lines import Lines, Wanted
+from agent.logs.packing import parcel_of
 from agent.logs.pages import Page
-from agent.logs.parcels import Parcel, parcel_of
+from agent.logs.parcels import Parcel
 from agent.logs.pushed import FIELD_MAX
 from agent.logs.room import StoreFull
 from agent.logs.serve import MOVED_PATH, PAGES_PATH, PARCELS_PATH, STREAMS_PATH, Read

@@ -19,8 +19,9 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.logs import archive, files
-from agent.logs.archive import ARCHIVE, Kept
+from agent.logs.archive import ARCHIVE, kept_of
 from agent.logs.collect import Batches, Collector, Source
+from agent.logs.kept import Kept
 from agent.logs.lines import Lines, Wanted
 from agent.logs.moved import MovedLogs
 from agent.logs.multiline import Joiner, pattern_of
@@ -182,7 +183,7 @@ class LogKeeper:
         return [*logs.values(), *self.moved.kept(self._now_ms())]
 
     def _unexpired(self) -> dict[Key, Kept]:
-        stored = {stream.key: Kept.of(stream) for stream in self._store.streams() if stream.about.group}
+        stored = {stream.key: kept_of(stream) for stream in self._store.streams() if stream.about.group}
         return {
             key: replace(kept, parts=())
             for key, kept in {**stored, **self._archived}.items()

@@ -13,7 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from agent.logs.archive import Kept
+from agent.logs.archive import kept_of
+from agent.logs.kept import Kept
 from agent.logs.lines import Line, Lines, Wanted
 from agent.logs.pages import Page, Position
 from agent.logs.parcels import Parcel
@@ -113,7 +114,7 @@ class MovedLogs:
         """Return the logs that have not expired. It does not block."""
         return [
             replace(
-                Kept.of(stream),
+                kept_of(stream),
                 group=stream.about.group if stream.about.name else "",
                 cluster=origin.cluster,
                 task=origin.task,

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from agent.logs.archive import Kept
+from agent.logs.kept import Kept
 from agent.logs.lines import BYTES_MAX, Line, Lines
 from agent.logs.parcels import Parcel, packed
 

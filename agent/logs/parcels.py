@@ -6,13 +6,12 @@ Lines keep their places and times, so readers' tokens and events' ids stay valid
 from __future__ import annotations
 
 import zlib
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import msgpack
-import trio
 
-from agent.logs.lines import BYTES_MAX, LINES_MAX, Line, Lines, Wanted
+from agent.logs.lines import BYTES_MAX, LINES_MAX, Line
 
 PARCEL_BYTES_MAX = 1 << 20
 """Compressed."""
@@ -50,27 +49,6 @@ class Parcel(NamedTuple):
                     case _:
                         raise ValueError("expected lines in the order of their places")
             yield lines
-
-
-async def parcel_of(read: Callable[[Wanted], Awaitable[Lines]]) -> Parcel:
-    """Return as many of a log's last lines as fit. Raises ``OSError``."""
-    pages: list[bytes] = []
-    before = None
-    while before != 0:
-        page = await read(Wanted(before=before, newest=True))
-        if page.more:
-            raise OSError("its last lines are not collected yet")
-        if not page.lines:
-            break
-        room = PARCEL_BYTES_MAX - sum(map(len, pages)) if len(pages) < PAGES_MAX else 0
-        lines = page.lines
-        while lines and len(data := await trio.to_thread.run_sync(packed, lines)) > room:
-            lines = lines[(len(lines) + 1) // 2 :]
-        if not lines:
-            return Parcel(pages, is_cut=True)
-        pages.insert(0, data)
-        before = lines[0].place
-    return Parcel(pages, is_cut=False)
 
 
 def packed(lines: Sequence[Line]) -> bytes:

@@ -15,7 +15,7 @@ from dataclasses import replace
 from itertools import groupby
 from typing import NamedTuple
 
-from agent.logs.archive import Kept
+from agent.logs.kept import Kept
 from agent.logs.lines import Line, Lines, Wanted, page_of
 from agent.logs.pages import Page, Position
 from agent.logs.retention import Retention

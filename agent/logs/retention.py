@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from agent.logs.eviction import Holding, to_drop
 from agent.logs.room import GRACE_BYTES, Allowance, StoreFull, spare_bytes
@@ -14,9 +13,6 @@ from cluster.records.instances import LOGS_FULL
 from cluster.records.logs import GroupRules
 from journal.util.lazy import dataclass
 from journal.util.text import counted
-
-if TYPE_CHECKING:
-    from agent.options import AgentOptions
 
 REWRITE_MS = 3600 * 1000
 """Expired lines are hidden at once, and leave the disk within this time: removing them rewrites a file."""
@@ -42,14 +38,6 @@ class Limits:
     """Of all streams in groups. None: what the disk allows. 0: they are treated like those in no group."""
     plain_bytes_max: int
     """Of each stream in no group."""
-
-    @classmethod
-    def of(cls, options: AgentOptions) -> Limits:
-        return cls(
-            days=options.keep_logs_days,
-            bytes_max=options.kept_logs_bytes_max,
-            plain_bytes_max=options.log_bytes_max * options.log_files_max,
-        )
 
     @property
     def nominal_bytes(self) -> int:

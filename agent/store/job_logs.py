@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from agent.logs.archive import Kept
+from agent.logs.kept import Kept
 from agent.logs.lines import Lines, Wanted, notice, page_of
 from agent.logs.parcels import Parcel
 from agent.logs.store import DROPPED

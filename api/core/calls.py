@@ -33,7 +33,7 @@ from cluster.access.upgrades import needs_upgrade, with_advice
 from cluster.codec import Record
 from cluster.controller import Controller
 from cluster.records.protections import Protection
-from cluster.state import ClusterState
+from cluster.state import ClusterState, InstanceView
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
 from journal.offers import Offer
@@ -43,6 +43,9 @@ if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from journal.security.access import Access
+
+type StillEmpty = Callable[[ClusterState], Offer]
+"""Returns the condition that an instance has no logs left to move, or raises ``ApiError``."""
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Arns)
@@ -73,6 +76,8 @@ class Api:
     """This process's copy of the message queues. By default a new one, which knows ``teams``."""
     long_polls: Tally = field(default_factory=Tally)
     """The calls that are waiting by design, by team. They do not count among the requests being served."""
+    empty_of_logs: Callable[[Call[Any], InstanceView], Awaitable[StillEmpty | None]] | None = None
+    """Moves the logs off an instance before ECS deregisters it. None: this API serves no logs."""
     _reported: set[str] = field(default_factory=set)
     _local: dict[Callable[[Api], Any], Any] = field(default_factory=dict)
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from api.aws.errors import server, translate
+from api.aws.errors import translate
 from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call
@@ -33,7 +33,6 @@ from cluster.records import (
     VersionInfo,
 )
 from cluster.state import ClusterState, InstanceView, TaskView
-from cluster.storage.log_homes import STILL_MOVING
 from journal.errors import JournalError, LeaseNotFound
 from journal.offers import LeaseRevoke, Offer, prefix_range
 from journal.types import Revision
@@ -276,8 +275,6 @@ async def deregister_container_instance(call: Call) -> Mapping[str, Any]:
 
     With ``force`` its tasks are to stop, and its logs stay behind.
     """
-    from api.logs.leaving import empty_of_logs  # which imports this package
-
     cluster = cluster_of(call)
     view = INSTANCES.require(call, cluster, call.get("containerInstance", ""))
     force = call.get("force", False)
@@ -292,16 +289,16 @@ async def deregister_container_instance(call: Call) -> Mapping[str, Any]:
 
     def leave(state: ClusterState) -> Offer | None:
         offer = _leave(cluster, view.id, force, state)
-        if offer is None or moved is None:
-            return offer
-        if not moved.holds_in(state):
-            raise server(f"{STILL_MOVING}: an instance has changed meanwhile. Call again to go on.")
-        return offers.together(offer, moved.condition(state))
+        return offers.together(offer, still_empty(state)) if offer and still_empty else offer
 
-    has_logs = view.record.logs and not force
-    moved = (
-        await empty_of_logs(call, view) if has_logs and _leave(cluster, view.id, force, call.state) else None
-    )
+    still_empty = None
+    if (
+        call.api.empty_of_logs
+        and view.record.logs
+        and not force
+        and _leave(cluster, view.id, force, call.state)
+    ):
+        still_empty = await call.api.empty_of_logs(call, view)
     await call.commit(leave)
     for task in _running(call.state, cluster, view.id) if force else ():
         await call.commit(partial(stop, task.id))

@@ -10,8 +10,8 @@ import msgpack
 import trio
 
 from agent.client.logs import LogReader, LogsAway
-from agent.logs.archive import Kept
 from agent.logs.counting import CountRequest, Counts
+from agent.logs.kept import Kept
 from agent.logs.lines import Lines, Wanted, notice, page_of
 from agent.logs.pages import Page, Position
 from agent.logs.pushed import Push, by_place, event_line

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import cache, partial
 
 from agent.client.logs import LogReader
-from agent.logs.archive import Kept
+from agent.logs.kept import Kept
 from agent.logs.lines import Wanted
 from agent.logs.rules import read_rules
 from agent.logs.store import PUSHED

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from agent.client.logs import LogReader
-from agent.logs.archive import Kept
+from agent.logs.kept import Kept
 from agent.logs.store import PUSHED
 from api.auth.policy.needs import Need
 from api.aws import tags

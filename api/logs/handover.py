@@ -15,7 +15,7 @@ from functools import partial
 import trio
 
 from agent.client.logs import TIMEOUT_S, LogsAway, LogsRemoved
-from agent.logs.archive import Kept
+from agent.logs.kept import Kept
 from agent.logs.lines import Lines, Wanted
 from agent.logs.pages import Page
 from agent.logs.serve import PAGES_PATH, PARTS_PATH

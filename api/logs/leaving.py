@@ -9,7 +9,7 @@ import trio
 
 from agent.client.logs import LogsAway
 from api.aws.errors import invalid, server
-from api.core.calls import Call
+from api.core.calls import Call, StillEmpty
 from api.logs.agents import NotKept
 from api.logs.handover import Outcome, hand_over, parts_on
 from cluster import offers
@@ -22,7 +22,13 @@ TIMEOUT_PART = 0.75
 """Of a request's time limit, what the handover may take."""
 
 
-async def empty_of_logs(call: Call[Any], view: InstanceView) -> Outcome | None:
+def _still_empty(moved: Outcome, state: ClusterState) -> Offer:
+    if not moved.holds_in(state):
+        raise server(f"{STILL_MOVING}: an instance has changed meanwhile. Call again to go on.")
+    return moved.condition(state)
+
+
+async def empty_of_logs(call: Call[Any], view: InstanceView) -> StillEmpty | None:
     """Drain an instance and move its logs. Raises ``ApiError``; what has arrived is not sent again.
 
     Returns None if its agent is disconnected. Then the machine has failed, and only pushed events are known.
@@ -42,7 +48,8 @@ async def empty_of_logs(call: Call[Any], view: InstanceView) -> Outcome | None:
     await call.commit(partial(set_status, InstanceStatus.ACTIVE, InstanceStatus.DRAINING))
     try:
         with trio.move_on_after(call.api.settings.request_timeout_s * TIMEOUT_PART):
-            return await hand_over(call.api, call.state.instance(view.cluster, view.id) or view)
+            moved = await hand_over(call.api, call.state.instance(view.cluster, view.id) or view)
+            return partial(_still_empty, moved)
     except LogsAway as away:
         if view.status is InstanceStatus.ACTIVE:
             await call.commit(partial(set_status, InstanceStatus.DRAINING, InstanceStatus.ACTIVE))

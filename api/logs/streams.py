@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
-from agent.logs.archive import Kept
+from agent.logs.kept import Kept
 from agent.logs.store import PUSHED
 from cluster.records import LastStatus
 from cluster.records.logs import RUNTIME_ID_CHARACTERS, PushedStream, group_of, stream_name

@@ -9,12 +9,12 @@ A record that is read here belongs in ``schedulers.service.references``, so that
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from itertools import chain, islice
 
 from cluster.kinds import Kind
 from cluster.network.aliases import connect_of, namespace_of
-from cluster.network.memberships import is_group
+from cluster.network.memberships import is_group, network_ids
 from cluster.network.names import registries_of
 from cluster.network.targets import group_of_arn, has_group
 from cluster.records import InstanceStatus, Listener, Service
@@ -70,13 +70,6 @@ def _network(state: ClusterState, service: Service) -> Iterator[str]:
     for subnet in network_ids(service, "subnets"):
         if subnet not in state.records(Kind.SUBNET) and not _SUBNET_ID.fullmatch(subnet):
             yield f"subnet {_quoted(subnet)} does not exist, and is ignored"
-
-
-def network_ids(service: Service, field: str) -> list[str]:
-    value: object = service.extra
-    for name in ("networkConfiguration", "awsvpcConfiguration", field):
-        value = value.get(name) if isinstance(value, Mapping) else None
-    return [it for it in value if isinstance(it, str)] if isinstance(value, list | tuple) else []
 
 
 def _names(state: ClusterState, cluster: str, service: Service) -> Iterator[str]:

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network
 
 from cluster.kinds import NAME, Kind
 from cluster.network.aliases import Alias, ports_of
-from cluster.records import InstanceStatus
+from cluster.records import InstanceStatus, Service
 from cluster.records.memberships import BalancerUser, Member, MemberAlias, Membership, ipv4_or_empty
 from cluster.records.vpcs import DEFAULT_GROUP
 from cluster.state import ClusterState
+
+
+def network_ids(service: Service, field: str) -> list[str]:
+    """Return a service's ``securityGroups`` or ``subnets``."""
+    value: object = service.extra
+    for name in ("networkConfiguration", "awsvpcConfiguration", field):
+        value = value.get(name) if isinstance(value, Mapping) else None
+    return [it for it in value if isinstance(it, str)] if isinstance(value, list | tuple) else []
 
 
 def membership_of(

@@ -7,10 +7,9 @@ from itertools import batched
 
 from cluster.arn import Arn
 from cluster.autoscaling.alarms import find_any
-from cluster.deployments.service_warnings import network_ids
 from cluster.kinds import Kind
 from cluster.network.aliases import connect_of
-from cluster.network.memberships import is_group
+from cluster.network.memberships import is_group, network_ids
 from cluster.network.names import registries_of
 from cluster.network.targets import has_group
 from cluster.records import Service, ServiceStatus

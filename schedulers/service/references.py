@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from cluster.deployments.service_warnings import network_ids
 from cluster.keys import Kind, Parsed
 from cluster.network.aliases import connect_of, given_namespace
+from cluster.network.memberships import network_ids
 from cluster.network.names import registries_of
 from cluster.network.targets import entries_of, group_of_arn
 from cluster.records import Service, ServiceStatus

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from structlog.typing import FilteringBoundLogger
 
     from agent.client.logs import LogReader
-    from api.core.calls import Call
+    from api.core.calls import Call, StillEmpty
+    from cluster.state import InstanceView
     from journal.security.access import Access
 
 
@@ -54,6 +55,12 @@ def with_session[T](
         return print_from(target, run) if prints else with_journal(target, run, forever=forever)
     except ApiError as error:
         raise api_failure(error.code, error.message, error.status) from None
+
+
+async def _empty_of_logs(call: Call[Any], view: InstanceView) -> StillEmpty | None:
+    from api.logs.leaving import empty_of_logs  # slow to import
+
+    return await empty_of_logs(call, view)
 
 
 def _logger() -> FilteringBoundLogger:
@@ -113,7 +120,7 @@ class _Local(Session):
             self.nursery.start_soon(live.run)
             rng, log = random.SystemRandom(), _logger()
             api = Api(settings=settings, journal=self.journal, live=live, wall=time.time, rng=rng, log=log)
-            api = replace(api, access=self.agent_access())
+            api = replace(api, access=self.agent_access(), empty_of_logs=_empty_of_logs)
             arns = EcsArns(settings.region, settings.account)
             self._call = Call(api=api, operation="", params={}, arns=arns, here="")
         return self._call

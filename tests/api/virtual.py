@@ -22,6 +22,7 @@ from api.core.app import App
 from api.core.calls import Api
 from api.core.live import LiveState
 from api.core.settings import ApiSettings
+from api.logs.leaving import empty_of_logs
 from api.services import SERVICES
 from cluster import offers
 from cluster.controller.runtime import Runtime
@@ -87,6 +88,7 @@ async def api_process(
             rng=random.Random(here.clients),
             log=get_logger(),
             teams=teams,
+            empty_of_logs=empty_of_logs,
         )
         nursery.start_soon(api.live.run)
         queues = sqs.SERVICE.background(api)

@@ -10,7 +10,7 @@ import trio
 
 from agent.features.logs import Logs
 from agent.logs.lines import Batch, Line, Wanted, page_of
-from agent.logs.parcels import parcel_of
+from agent.logs.packing import parcel_of
 from agent.options import AgentOptions
 from agent.store.job_logs import Origin
 from cluster import keys

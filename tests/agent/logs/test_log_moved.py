@@ -7,10 +7,11 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from agent.logs.archive import Kept
+from agent.logs.kept import Kept
 from agent.logs.lines import BYTES_MAX, NOTICE, Line, Lines, Wanted, page_of
 from agent.logs.moved import MOVED, MOVED_PART, MovedLogs
-from agent.logs.parcels import PAGES_MAX, PARCEL_BYTES_MAX, Parcel, parcel_of
+from agent.logs.packing import parcel_of
+from agent.logs.parcels import PAGES_MAX, PARCEL_BYTES_MAX, Parcel
 from agent.logs.retention import Limits
 from cluster.records.logs import DAY_MS, GroupRules
 

@@ -12,16 +12,17 @@ from agent.logs import retention, room
 from agent.logs.lines import Line, Wanted
 from agent.logs.moved import MovedLogs
 from agent.logs.pushed import Parts, Push
-from agent.logs.retention import Limits, Retention
+from agent.logs.retention import Retention
 from agent.logs.room import GRACE_BYTES, Allowance, StoreFull
 from agent.logs.store import DROPPED, About, Store
 from agent.options import AgentOptions
+from agent.runtimes import store_limits
 from cluster.records.instances import LOGS_FULL, Alive
 from cluster.records.logs import DAY_MS, GroupRules
 from cluster.status.problems import _of_machine
 from tests.agent.logs.test_log_moved import KEPT, packed
 
-DEFAULTS = Limits.of(AgentOptions(endpoints=(), folder=Path()))
+DEFAULTS = store_limits(AgentOptions(endpoints=(), folder=Path()))
 GIB = 1 << 30
 
 
@@ -48,7 +49,7 @@ def test_only_settings_that_cut_a_retention_short_are_named():
     def named(**options):
         return [
             text.split()[0]
-            for text in Limits.of(AgentOptions(endpoints=(), folder=Path(), **options)).unsafe()
+            for text in store_limits(AgentOptions(endpoints=(), folder=Path(), **options)).unsafe()
         ]
 
     assert named() == [] and named(keep_logs_days=0) == named(keep_logs_days=30) == ["--keep-logs-days"]

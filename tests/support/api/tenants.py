@@ -20,6 +20,7 @@ from api.core.calls import Api
 from api.core.live import LiveState
 from api.core.settings import ApiSettings
 from api.ecs.arns import EcsArns
+from api.logs.leaving import empty_of_logs
 from api.services import SERVICES, routes
 from api.stream.hub import Hub
 from api.stream.route import Stream
@@ -153,6 +154,7 @@ async def shared_cluster(
     async with world(path) as here, share(here.journal) as feed, trio.open_nursery() as nursery:
         live, settings = LiveState(here.journal, feed), ApiSettings(allow_reset=True)
         parts = {"wall": trio.current_time, "rng": random.Random(1), "log": get_logger()}
+        parts["empty_of_logs"] = empty_of_logs
         api = Api(settings=settings, journal=here.journal, live=live, teams=users.gate.teams, **parts)
         hub = Hub(here.journal, EcsArns(settings.region, settings.account), api.log)
         nursery.start_soon(live.run)
