@@ -54,7 +54,7 @@ class Monitoring(Feature):
         options, agent, watched = self.context.options, self.context.agent, self.context.watched
         watched.replica = lambda: agent.revision
         watched.health = agent.presence.health
-        watched.unsafe += self.context.feature(Tenants).unsafe
+        watched.unsafe.extend(self.context.feature(Tenants).unsafe)
         if options.http_listen:
             from agent.serve.metrics import metrics_of, usage_of
 

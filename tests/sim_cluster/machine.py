@@ -18,6 +18,7 @@ from agent.features import Context
 from agent.features.disk import Disk
 from agent.features.mounted_files import MountedFiles
 from agent.features.preparations import Preparations
+from agent.features.private_ports import PrivatePorts
 from agent.features.volumes import Volumes
 from agent.features.writable import Writable
 from agent.host.attributes import docker_capabilities
@@ -56,7 +57,21 @@ class GaugedDisk(Disk):
         return status
 
 
-FEATURES = Volumes, MountedFiles, Preparations, GaugedDisk, Writable
+class WithoutFirewall(PrivatePorts):
+    """A simulated machine has no nftables, and no outsider to keep from its ports."""
+
+    def __init__(self, context):
+        self.context, self.guard = context, None
+
+    @classmethod
+    async def open(cls, context):
+        return cls(context)
+
+    async def run(self):
+        pass
+
+
+FEATURES = WithoutFirewall, Volumes, MountedFiles, Preparations, GaugedDisk, Writable
 
 
 class Machine(Host):
