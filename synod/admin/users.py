@@ -6,17 +6,11 @@ import random
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from fnmatch import fnmatchcase
-from functools import partial
 
 from api.auth.policy import principals as users
 from api.auth.policy.principals import KEYS_MAX, AccessKey, Attached, User
 from api.auth.policy.teams import overlap
-from cluster.containers.confinement import AS_OWNER
-from cluster.keys import DEFAULT_CLUSTER, within
-from cluster.kinds import NAME, Kind
 from cluster.ops import ClusterError, near
-from cluster.records import ContainerInstance, InstanceStatus
 from cluster.secrets.task_keys import USERS
 from cluster.update import Table, transact
 from journal.client import Journal
@@ -110,15 +104,3 @@ async def _check_teams(transaction: Transaction, name: str, user: User) -> None:
     teams = {other: one.teams for other, one in (await TABLE.list(transaction)).items()}
     if why := overlap(name, {**teams, name: user.teams}):
         raise ClusterError(why)
-    for team in user.teams:
-        cluster = DEFAULT_CLUSTER if fnmatchcase(DEFAULT_CLUSTER, team) else team
-        if NAME.fullmatch(cluster) and await _runs_as_owner(transaction, cluster):
-            raise ClusterError(users.as_owner_refusal(cluster))
-
-
-async def _runs_as_owner(transaction: Transaction, cluster: str) -> bool:
-    table = Table(ContainerInstance, partial(Kind.INSTANCE.key, cluster), within(cluster, Kind.INSTANCE))
-    return any(
-        instance.attribute(AS_OWNER) is not None and instance.status is not InstanceStatus.INACTIVE
-        for instance in (await table.list(transaction)).values()
-    )

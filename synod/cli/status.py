@@ -38,6 +38,7 @@ from synod.local.api import ApiView, view_api
 from synod.local.cluster import NodeView
 from synod.local.programs import ProgramView, view_programs
 from synod.local.view import votes_of, what_is_missing
+lazy from journal.program.exposure import is_public
 
 WAIT_S = 60.0
 POLL_S = 0.25
@@ -209,7 +210,11 @@ def show_views(
 def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
     """Yield what to know of nodes that speak plain."""
     said = [view.said for view in views if view.said is not None]
-    if is_open := [str(status.node) for status in said if status.tls in ("off", "allow")]:
+    # Without an identity, a node on loopback serves only its owner, or reports an unsafe setting.
+    exposed = [
+        node for node in said if node.tls == "allow" or (node.tls == "off" and is_public(node.endpoint))
+    ]
+    if is_open := [str(status.node) for status in exposed]:
         yield (
             f"alarm: anyone who reaches {('node' if len(is_open) == 1 else 'nodes')} "
             f"{', '.join(is_open)} may read, change and delete everything: no identity is required "

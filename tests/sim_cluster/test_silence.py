@@ -193,8 +193,11 @@ def test_a_cluster_counts_a_replaced_task_once(fault):
 )
 def test_an_engines_death_uses_up_no_attempt_but_another_signal_does(meanwhile):
     async def play(cluster):
-        [machine], name = cluster.site.machines, await cluster.submit(1, 3_000, 100)
+        [machine] = cluster.site.machines
         machine.engine.has_live_restore = False
+        async with cluster.fault("dead_engine", machine):  # the setting takes a restart
+            await trio.sleep(1)
+        name = await cluster.submit(1, 3_000, 100)
         await trio.sleep(60)
         machine.skew_s = -20_000 * ("clock" in meanwhile)
         async with (

@@ -143,7 +143,6 @@ def test_no_team_gets_the_owners_account(synod: Synod, monkeypatch) -> None:
             assert synod("user", "create", user, "--team", team).code == 0
         assert synod(*up, "--agents", "1").code == 0
 
-        assert "no team can own that cluster" in synod("user", "create", "late", "--team", "default").err
         refused = synod("run", "--profile", "early", "--", "true")
         assert refused.code and "no team can own that cluster" in refused.err, refused
 
