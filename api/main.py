@@ -29,7 +29,7 @@ from api.stream.route import Stream
 from cluster.controller import Controller
 from cluster.controller.program import run_watched
 from cluster.controller.runtime import Runtime
-from cluster.deployments.exposed_secrets import CHECK_EVERY_S, unsafe_projects
+from cluster.deployments.exposed_secrets import unsafe_projects
 from cluster.feed import SharedFeed, share
 from cluster.status import unenforced
 from journal.client import Journal
@@ -45,7 +45,7 @@ from journal.security.audit import AUDIT_LOG_PATH
 from journal.util.endpoints import endpoint_of
 from journal.util.lazy import dataclass
 
-UNENFORCED_SCAN_S = 30.0
+UNSAFE_SCAN_S = 30.0
 HEAD_BYTES_MAX = 64 * 1024
 BURST_S = 5
 """So many seconds' worth of a user's requests may come at once."""
@@ -186,17 +186,6 @@ def _start(
             nursery.start_soon(watched.clock.when_certain, task)
     runtime = Runtime(api.journal, feed, controllers, rng=api.rng, wall=api.wall, log=api.log, access=access)
     nursery.start_soon(run_watched, runtime, watched)
-    nursery.start_soon(_name_unsafe_projects, feed, watched)
-
-
-async def _name_unsafe_projects(feed: SharedFeed, watched: Monitoring) -> None:
-    """Keep the projects that have unencrypted secrets among the process's unsafe settings."""
-    named: list[str] = []
-    while True:
-        others = [setting for setting in watched.unsafe if setting not in named]
-        named = list(unsafe_projects(feed.state))
-        watched.unsafe[:] = [*others, *named]
-        await trio.sleep(CHECK_EVERY_S)
 
 
 @asynccontextmanager
@@ -255,7 +244,7 @@ async def _serve(process: Process) -> None:
         app.routes = routes(api, process.feed, stream, background)
         background.start_soon(live.run)
         background.start_soon(hub.run)
-        background.start_soon(_report_unenforced, live, watched.unsafe)
+        background.start_soon(_report_unsafe, live, watched.unsafe)
         if api.access is not None:
             listener, needed = sockets[0].socket.getsockname()[:2], app.gate.expects_tasks
             background.start_soon(presence.register, api.journal, listener, options.endpoints, needed, log)
@@ -263,14 +252,14 @@ async def _serve(process: Process) -> None:
         background.cancel_scope.cancel()
 
 
-async def _report_unenforced(live: LiveState, unsafe: list[str]) -> None:
-    """Keep the protections that are not enforced among the process's ``unsafe`` settings."""
+async def _report_unsafe(live: LiveState, unsafe: list[str]) -> None:
+    """Keep unenforced protections and unencrypted secrets among the process's ``unsafe`` settings."""
     named: list[str] = []
     while True:
         others, accepted = [it for it in unsafe if it not in named], unenforced.accepted(live.state)
-        named = [*accepted, *unenforced.kept(live.state)]
+        named = [*accepted, *unenforced.kept(live.state), *unsafe_projects(live.state)]
         unsafe[:] = [*others, *named]
-        with trio.move_on_after(UNENFORCED_SCAN_S):  # ``kept`` reads every service
+        with trio.move_on_after(UNSAFE_SCAN_S):  # the others read every service
             while unenforced.accepted(live.state) == accepted:  # noqa: ASYNC110
                 await trio.sleep(1)
 

@@ -39,6 +39,10 @@ def container_limit(
     return MemoryLimit(mib, max_swap(container) or 0) if mib else None
 
 
+def is_limited(local: LocalTask) -> bool:
+    return task_limit(local) is not None or any(container.memory for container in local.containers)
+
+
 def over_limit(local: LocalTask, used: Mapping[str, int]) -> list[str]:
     """Return the containers to kill. ``used``: the bytes of each one that runs.
 

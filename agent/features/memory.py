@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
@@ -9,7 +10,7 @@ from typing import Self
 
 import trio
 
-from agent.decide.memory import over_limit
+from agent.decide.memory import is_limited, over_limit
 from agent.decide.model import Phase
 from agent.features import Context, Feature
 from agent.host.counters import Processes
@@ -17,18 +18,32 @@ from agent.host.folder import container_folder
 from agent.process.files import attempt_folder
 from agent.sandbox.limits import write_verdict
 from agent.supervision.reasons import OUT_OF_MEMORY
+from journal.util.files import exists
 
 INTERVAL_S = 1.0
+NOTE = "memory-limited"
+"""Made by the first agent that enforced limits. Containers that are older had none, and are spared."""
 
 
 class MemoryLimits(Feature):
     """Measures each limited process once a second, and kills it above its limit, as the kernel would."""
 
+    def __init__(self, context: Context, since: float) -> None:
+        super().__init__(context)
+        self._since = since
+
     @classmethod
     async def open(cls, context: Context) -> Self | None:
         runtimes = context.runtimes
         is_needed = context.options.cgroup_parent and runtimes.processes and runtimes.cgroups is None
-        return cls(context) if is_needed else None
+        if not is_needed:
+            return None
+        note, since = context.folder.path / NOTE, time.time()
+        with suppress(OSError):  # a full disk must not keep the agent from starting
+            if not exists(note):
+                note.touch()
+            since = note.stat().st_mtime
+        return cls(context, since)
 
     async def run(self) -> None:
         while True:
@@ -40,7 +55,8 @@ class MemoryLimits(Feature):
         """Kill the containers that are over their own limit or their task's."""
         agent, leaders = self.context.agent, dict[tuple[str, str], int]()
         for (task, container), state in agent.machine.containers.items():
-            if state.phase is Phase.RUNNING and state.pid and task in agent.local:
+            is_new = state.phase is Phase.RUNNING and (state.started_at or 0) >= self._since
+            if is_new and state.pid and task in agent.local and is_limited(agent.local[task]):
                 leaders[task, container] = state.pid
         if not leaders:
             return

@@ -90,12 +90,16 @@ class Processes:
         return Counted(ticks / os.sysconf("SC_CLK_TCK"), pages * os.sysconf("SC_PAGE_SIZE"))
 
     def unreclaimable_bytes(self, leader: int) -> int:
-        """Return the memory of the ``members`` that no file backs. A page that they share counts once."""
+        """Return the ``members``' memory that no file backs. Shared pages count once if possible."""
         kibibytes = 0
         for pid in self.members(leader):
-            with suppress(OSError, IndexError):  # it has gone meanwhile
+            try:
                 sums = _read(f"{self._proc}/{pid}/smaps_rollup")
                 kibibytes += _field(sums, b"Pss_Anon:") + _field(sums, b"Pss_Shmem:")
+            except OSError, IndexError:  # such as another user's process, whose status anybody may read
+                with suppress(OSError, IndexError):  # it has gone meanwhile
+                    status = _read(f"{self._proc}/{pid}/status").expandtabs(1)
+                    kibibytes += _field(status, b"RssAnon:") + _field(status, b"RssShmem:")
         return kibibytes << 10
 
     def members(self, leader: int) -> set[int]:

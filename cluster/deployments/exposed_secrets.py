@@ -9,7 +9,7 @@ from cluster.records.container_options import File
 from cluster.state import ClusterState, ServiceView
 
 SECRETS_FOLDER = "/run/secrets"
-CHECK_EVERY_S = 10.0
+PROJECTS_SHOWN = 3
 
 
 def is_exposed(file: File) -> bool:
@@ -28,11 +28,16 @@ def exposed_in(state: ClusterState, views: Iterable[ServiceView]) -> list[str]:
 
 
 def unsafe_projects(state: ClusterState) -> Iterator[str]:
-    """Yield a sentence for ``synod status`` about each project with such a service."""
-    for cluster in sorted(state.clusters):
-        for project in sorted(projects_of(state, cluster)):
-            if exposed_in(state, services_of(state, cluster, project)):
-                yield (
-                    f"project {project} of cluster {cluster} has unencrypted secrets in its task definitions:"
-                    " apply it again, with new values"
-                )
+    """Yield one sentence for ``synod status`` about the projects with such a service, if there are any."""
+    names = [
+        f"{cluster}/{project}"
+        for cluster in sorted(state.clusters)
+        for project in sorted(projects_of(state, cluster))
+        if exposed_in(state, services_of(state, cluster, project))
+    ]
+    if names:
+        more = f" and {len(names) - PROJECTS_SHOWN} more" if len(names) > PROJECTS_SHOWN else ""
+        yield (
+            "unencrypted secrets are in the task definitions of these projects, so apply them again with new"
+            f" values: {', '.join(names[:PROJECTS_SHOWN])}{more}"
+        )

@@ -120,10 +120,10 @@ class Heartbeats:
         return sorted(self._older_tails, key=lambda prefix: (len(prefix), prefix))[:PREFIXES_MAX]
 
 
-def abridged(errors: Sequence[str]) -> tuple[str, ...]:
-    """Truncate a process's errors to what a node keeps; the last item counts the omitted ones."""
+def abridged(errors: Sequence[str], noun: str = "failing keys") -> tuple[str, ...]:
+    """Truncate a process's errors or settings to what a node keeps; the last item counts the omitted ones."""
     if len(errors) > ERRORS_MAX:
-        errors = [*errors[: ERRORS_MAX - 1], f"and {len(errors) - ERRORS_MAX + 1} more failing keys"]
+        errors = [*errors[: ERRORS_MAX - 1], f"and {len(errors) - ERRORS_MAX + 1} more {noun}"]
     return tuple(map(_shortened, errors))
 
 

@@ -92,7 +92,7 @@ class Monitoring:
                 journal,
                 self._heartbeat,
                 lambda: abridged(self.errors()),
-                lambda: tuple(self.unsafe),
+                lambda: abridged(self.unsafe, "unsafe settings"),
             )
             nursery.start_soon(free_cycles)
             if own is not None:

@@ -158,7 +158,7 @@ async def test_what_an_earlier_release_stored_is_converted(tmp_path, autojump_cl
             earlier.setattr(secrets, "is_exposed", lambda _file: False)
             await it.apply(old)
         [warning] = unsafe_projects(it.shared.state)
-        assert "project shop" in warning and it.running("shop-db")
+        assert "default/shop" in warning and it.running("shop-db")
 
         await apply(it, "new-value")
         assert any("change their values" in note for note in it.said["notes"])

@@ -410,6 +410,16 @@ async def test_a_team_neither_reads_nor_deploys_anothers_definition(tmp_path, au
         await shared.aws("data", "UpdateService", cluster="data", service="s", taskDefinition="db:1")
 
 
+async def test_a_policy_shows_a_team_the_definition_that_it_may_run(tmp_path, autojump_clock):
+    statement = {"Effect": "Allow", "Action": "ecs:RunTask", "Resource": arn("ecs", "task-definition/base:*")}
+    own = Attached(name="own", document={"Version": "2012-10-17", "Statement": [statement]})
+    others = {"member": (Attached(name="team", clusters=("data",)), own)}
+    async with shared_cluster(tmp_path, teams=(), schedulers=0, others=others) as shared:
+        for family in "base", "db":
+            await shared.define(family)
+        assert (await shared.aws("member", "ListTaskDefinitionFamilies"))["families"] == ["base"]
+
+
 async def test_an_operators_target_is_confined_once_a_member_puts_it_again(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, agents="a") as it:
         run = {"TaskDefinitionArn": "data-f:1", "Tags": [{"Key": "synod:team", "Value": "data"}]}

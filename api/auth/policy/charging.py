@@ -20,6 +20,7 @@ from api.auth.policy.principals import Principal, as_owner_refusal
 from api.auth.policy.tenants import CLUSTER, TEAM
 from api.aws.arns import Arns
 from api.aws.errors import DENIED, ApiError, invalid
+from cluster.arn import Arn
 from cluster.containers.confinement import owner_of, tenant_refusal
 from cluster.iam.documents import Need
 from cluster.records import QueuedRun, Service, Tag, TaskDefinition
@@ -169,6 +170,8 @@ def shown_families(who: Principal, state: ClusterState) -> Callable[[str], bool]
     """
     if not who.teams or who.may(Need("synod:DescribeJournal")):
         return lambda _family: True
+    resources = (Arn.parse(resource) for statement in who.statements for resource in statement.resources)
+    accounts = {"*", *(arn.account for arn in resources if arn and arn.service == "ecs")}
 
     @cache
     def in_own_clusters() -> set[str]:
@@ -180,9 +183,10 @@ def shown_families(who: Principal, state: ClusterState) -> Callable[[str], bool]
     def is_shown(family: str) -> bool:
         if any(fnmatchcase(family, own + end) for own in who.teams for end in NAME_ENDINGS):
             return True
-        arn = f"arn:aws:ecs:*:*:task-definition/{family}:*"
         is_granted = any(
-            who.may(Need(action, arn)) for action in ("ecs:RunTask", "ecs:RegisterTaskDefinition")
+            who.may(Need(action, f"arn:aws:ecs:*:{account}:task-definition/{family}:*"))
+            for action in ("ecs:RunTask", "ecs:RegisterTaskDefinition")
+            for account in accounts
         )
         return is_granted or family in in_own_clusters()
 
