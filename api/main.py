@@ -23,8 +23,7 @@ from api.core.calls import Api, Service
 from api.core.live import LiveState
 from api.core.ports import Dialect, port
 from api.core.settings import CONNECTIONS_SHARE, ApiSettings
-from api.logs.leaving import empty_of_logs
-from api.services import BUILTIN, SERVICES, event_hub, routes
+from api.services import BUILTIN, SERVICES, empty_of_logs, event_hub, routes
 from api.stream.route import Stream
 from cluster.controller import Controller
 from cluster.controller.program import run_watched

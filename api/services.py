@@ -32,6 +32,7 @@ from api.console.routes import console_routes
 from api.core.calls import Api, Service
 from api.core.routes import Route
 from api.ecs.arns import EcsArns
+from api.logs.leaving import empty_of_logs as empty_of_logs
 from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import SharedFeed

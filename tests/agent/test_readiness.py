@@ -1,6 +1,7 @@
 """An agent serves ``/readyz`` before its parts exist, and ``synod join`` waits for that."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from structlog import get_logger
@@ -18,4 +19,4 @@ async def test_an_agent_that_has_only_reached_the_journal_is_not_ready(monkeypat
 
     monkeypatch.setattr(main, "assemble", assemble)
     with pytest.raises(InterruptedError, match="not registered yet"):
-        await main._run(SimpleNamespace(watched=watched), None, None, has_collided=False)
+        await main._run(SimpleNamespace(watched=watched), None, Mock(), has_collided=False)

@@ -31,7 +31,7 @@ def defined(*command: str, mesos: bool = False, **times: int) -> TaskDefinition:
 def test_a_probe_names_a_port_mapping(port: str, found: tuple[int, int]) -> None:
     definition = defined("HTTP", port, "/up?deep=1", interval=1, startPeriod=900)
     assert definition.container_definitions[0].probed() == found
-    assert demands_of(definition) == (PROBES,)
+    assert demands_of(definition)[1:] == (PROBES,)
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def test_a_probe_of_anything_else_is_refused(command: tuple[str, ...], why: str)
 
 
 def test_a_command_keeps_the_ranges_of_ecs_unless_it_is_of_mesos() -> None:
-    assert demands_of(defined("CMD", "true")) == ()
+    assert demands_of(defined("CMD", "true"))[1:] == ()
     assert demands_of(defined("CMD", "true", mesos=True))[1:] == (MESOS_SANDBOXES,)
     assert demands_of(defined("CMD", "true", mesos=True, interval=1))[1:] == (MESOS_SANDBOXES, PROBES)
     with pytest.raises(RecordInvalid, match="interval 1 is outside 5 to 300"):

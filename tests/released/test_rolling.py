@@ -14,6 +14,7 @@ from journal.types import NodeId
 from synod.local.api import wait_api
 from tests.harness.sets import in_ci
 from tests.released.conftest import READY_S, Released, records
+from tests.support.api.unenforced import accept_in
 from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 
@@ -80,6 +81,7 @@ def test_an_old_leaders_refusal_says_to_finish_the_upgrade(second: Released, tmp
             port = probe.getsockname()[1]
         url = f"http://{cluster.start_api(port)}"
         wait_api(cluster, READY_S)
+        accept_in(cluster, "vpc-isolation")
         session = boto3.Session("any", "any", region_name="us-east-1")
         ec2, logs = (session.client(name, endpoint_url=url) for name in ("ec2", "logs"))
         logs.create_log_group(logGroupName="g")

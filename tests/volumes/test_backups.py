@@ -27,6 +27,7 @@ from cluster import keys
 from cluster.records.backups import Action, BackupPlan, BackupRun
 from journal import sync
 from synod.local import LocalCluster
+from synod.local.commands import overridden
 from tests.dockerd import IMAGE, Dockerd, dockerd
 from tests.support.paced import until
 from tests.synod.cli.conftest import Done, Synod
@@ -83,9 +84,8 @@ class Machines(Site):
         return data
 
     def back_up(self, name: str, *options: str) -> Done:
-        return self.synod(
-            "volume", "backup", name, "--repository", self.repository, "--secret", "restic", *options
-        )
+        usual = "--repository", self.repository, "--secret", "restic"
+        return self.synod("volume", "backup", name, *overridden(usual, options))
 
     @property
     def repository(self) -> str:
