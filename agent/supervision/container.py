@@ -110,9 +110,9 @@ def start(
                     output[ours] = copy
                     theirs.append(other)
                 child = launch(spec, theirs, held.get("network"), shared.inherited)
-            ports = spec.get("loopbackPorts")
-            if ports and (listener := loopback.receive_listener(child.failed)) is not None:
-                start_new_thread(loopback.serve, (listener, frozenset(ports), folder))
+                ports = spec.get("loopbackPorts")
+                if ports and (listener := loopback.receive_listener(child.failed)) is not None:
+                    start_new_thread(loopback.serve, (listener, frozenset(ports), os.dup(theirs[-1])))
             process = {**identify(child.pid), "startedAt": time.time()}
             files[f"{folder}/process.json"] = json.dumps(process)
             for name in ("supervisor", "process"):

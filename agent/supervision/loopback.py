@@ -21,7 +21,6 @@ from collections.abc import Collection
 from contextlib import ExitStack, suppress
 
 from agent.supervision.isolation import Refused, forbid_new_privileges
-from agent.supervision.output import complain
 from agent.supervision.state import call_libc, read_bytes
 from journal.program.pidfd import open_pidfd
 
@@ -41,6 +40,11 @@ _ADDRESSES: dict[int, tuple[int, bytes]] = {
 _SOCKADDR_BYTES = 24
 _IPV6_LOOPBACK = socket.inet_pton(socket.AF_INET6, "::1")
 _THREAD_GROUP = re.compile(rb"^Tgid:\s*(\d+)", re.MULTILINE)
+_REFUSAL = (
+    "[synod] bind was refused: the agent has no firewall, and cannot inspect this process to keep its dynamic"
+    " ports on loopback ({}). Name a hostPort, or run the agent as root with nftables\n"
+)
+"""Without a process's memory, nothing tells a dynamic port from another address."""
 
 
 def hold_binds(supervisor: int) -> None:
@@ -77,9 +81,12 @@ def receive_listener(child: int) -> int | None:
         return next(iter(socket.recv_fds(channel, 1, 1, socket.MSG_CMSG_CLOEXEC)[1]), None)
 
 
-def serve(listener: int, ports: Collection[int], folder: str) -> None:
-    """Decide each ``bind`` until no process has the filter; then close the listener."""
-    poll = select.poll()
+def serve(listener: int, ports: Collection[int], stderr: int) -> None:
+    """Decide each ``bind`` until no process has the filter; then close both descriptors.
+
+    ``stderr`` is the container's. The first refusal is explained there, as the caller sees only EACCES.
+    """
+    poll, is_explained = select.poll(), False
     poll.register(listener, select.POLLIN)
     while poll.poll()[0][1] & select.POLLIN:
         with suppress(OSError):  # the caller was killed
@@ -89,10 +96,14 @@ def serve(listener: int, ports: Collection[int], folder: str) -> None:
             try:
                 _restrict(listener, notice, ports)
             except OSError as failure:
-                complain(folder, f"a bind was refused, as it could not be kept on loopback: {failure}")
+                if not is_explained:
+                    is_explained = True
+                    with suppress(OSError):
+                        os.write(stderr, _REFUSAL.format(failure.strerror).encode())
                 error, flags = -errno.EACCES, 0
             fcntl.ioctl(listener, _SEND, notice[:8] + struct.pack("=qiI", 0, error, flags))
     os.close(listener)
+    os.close(stderr)
 
 
 def _restrict(listener: int, notice: bytearray, ports: Collection[int]) -> None:

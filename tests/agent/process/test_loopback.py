@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import shutil
 import socket
 import sys
 from dataclasses import replace
@@ -17,6 +18,7 @@ from cluster.records import PortMapping, Protocol
 from tests.support.agent.processes import Machine, ended, local_task, started
 from tests.support.agent.processes import machine as machine
 
+PR_SET_DUMPABLE = 4
 BINDS = """
 import os, socket, threading
 
@@ -39,6 +41,23 @@ async def test_only_the_dynamic_ports_are_kept_there(machine: Machine) -> None:
     await started(runtime, local_task(sys.executable, "-c", BINDS, port_mappings=mappings))
     assert (await ended(runtime)).exit_code == 0, machine.log()
     assert machine.log().split() == ["private", "public", "private"]
+
+
+@pytest.mark.system
+async def test_a_process_that_cannot_be_inspected_is_told_what_to_do(machine: Machine, monkeypatch) -> None:
+    def without_ptrace(_program, words, *more, spawn=os.posix_spawn, **options):
+        return spawn(
+            shutil.which("setpriv"), ["setpriv", "--bounding-set=-sys_ptrace", *words], *more, **options
+        )
+
+    monkeypatch.setattr(os, "posix_spawn", without_ptrace)
+    guard = PortGuard("i-1", machine.folder, "`nft` does not work", is_alone=True)
+    runtime = machine.agent(link=replace(STANDALONE, port_guard=lambda: guard))
+    script = f"import ctypes; ctypes.CDLL(None).prctl({PR_SET_DUMPABLE}, 0, 0, 0, 0){BINDS}"
+    mappings = (PortMapping(container_port=80),)
+    await started(runtime, local_task(sys.executable, "-c", script, port_mappings=mappings))
+    assert (await ended(runtime)).exit_code == 1
+    assert "Name a hostPort" in machine.log().partition("PermissionError")[0]
 
 
 def test_a_socket_that_cannot_be_reached_gets_the_loopback_address(monkeypatch: pytest.MonkeyPatch) -> None:
