@@ -115,7 +115,13 @@ class Tenants(TaskHooks):
         elif self._must_close and any(map(_names_user, self._opened.tasks().values())):
             self._close()
         else:
-            folder.chmod(0o700)
+            try:
+                folder.chmod(0o700)
+            except PermissionError:
+                self.unsafe.append(
+                    f"other users can read {folder}, which it does not own and so cannot close:"
+                    " chown that to its user, and restart it"
+                )
 
     def _close(self) -> None:
         write_json(str(self._opened.path / TENANTS_NOTE), {})

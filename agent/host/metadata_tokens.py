@@ -31,7 +31,7 @@ class MetadataKey(NamedTuple):
         stored = read_json(folder / KEY_FILE) or {}
         if set(stored) != set(cls._fields):
             stored = {"key": os.urandom(32).hex(), "earlier": [task.name for task in folder.glob("tasks/*")]}
-            write_json(str(folder / KEY_FILE), stored)
+            write_json(str(folder / KEY_FILE), stored, mode_max=0o600)
         return cls(**stored)
 
     def admits(self, task: str, token: str) -> bool:

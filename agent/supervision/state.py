@@ -16,9 +16,9 @@ TERMINATED = "terminated"
 timeout. Many programs take a second SIGTERM as "quit at once"."""
 
 
-def write_json(path: str, value: dict[str, Any]) -> None:
+def write_json(path: str, value: dict[str, Any], *, mode_max: int = 0o666) -> None:
     """Write a file whole or not at all, durably."""
-    os.replace(stage_text(path, json.dumps(value), sync=True), path)
+    os.replace(stage_text(path, json.dumps(value), sync=True, mode_max=mode_max), path)
     sync_by(os.fsync, os.path.dirname(path) or ".")
 
 
@@ -35,11 +35,11 @@ def put_text(path: str, text: str) -> None:
     os.replace(stage_text(path, text), path)
 
 
-def stage_text(path: str, text: str, *, sync: bool = False) -> str:
+def stage_text(path: str, text: str, *, sync: bool = False, mode_max: int = 0o666) -> str:
     """Write what is to replace a file; return its temporary name."""
     temporary = f"{path}.{os.getpid()}.tmp"
     # Only who may list the directory may read the file: confined tasks pass through the agent's (0711).
-    mode = os.stat(os.path.dirname(path) or ".").st_mode & 0o666
+    mode = os.stat(os.path.dirname(path) or ".").st_mode & mode_max
     file = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     try:
         write_all(file, text.encode())

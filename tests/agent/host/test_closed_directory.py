@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 from contextlib import closing
+from pathlib import Path
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -10,6 +13,7 @@ import structlog
 
 from agent.host.confine import KEPT_OPEN_NOTE, TENANTS_NOTE, Tenants
 from agent.host.folder import AgentFolder
+from agent.host.metadata_tokens import KEY_FILE, MetadataKey
 from tests.support.agent.processes import Machine, ended, local_task, machine, started
 from tests.support.other_user import NOBODY
 from tests.support.waiting import eventually
@@ -35,12 +39,33 @@ def test_it_is_closed_at_a_start_unless_it_is_shared(tmp_path, before, after):
         assert mode_of(folder) == after
 
 
+def test_a_new_one_is_never_open(tmp_path):
+    with closing(AgentFolder.open(tmp_path / "agent", "default", "i-1")) as folder:
+        assert mode_of(folder) == 0o700
+
+
+def test_the_metadata_key_is_closed_in_an_open_one(tmp_path):
+    tmp_path.chmod(0o755)
+    MetadataKey.load(tmp_path)
+    assert (tmp_path / KEY_FILE).stat().st_mode & 0o777 == 0o600
+
+
+def test_an_agent_that_does_not_own_it_runs_and_says_so(tmp_path, monkeypatch):
+    with closing(AgentFolder.open(tmp_path / "agent", "default", "i-1")) as folder:
+        folder.path.chmod(0o770)
+        with monkeypatch.context() as patch:
+            patch.setattr(Path, "chmod", Mock(side_effect=OSError(errno.EPERM, "Operation not permitted")))
+            [setting] = resumed(folder).unsafe
+        assert str(folder.path) in setting and "chown" in setting
+
+
 @pytest.mark.system
 @pytest.mark.parametrize("is_from_before", [False, True])
 def test_a_process_with_a_user_may_pass_through_it(tmp_path, is_from_before):
     task = local_task("true", user="nobody")
     with closing(AgentFolder.open(tmp_path / "agent", "default", "i-1")) as folder:
         if is_from_before:
+            folder.path.chmod(0o755)
             folder.write(task)
             resumed(folder)
         else:

@@ -15,6 +15,7 @@ from journal.program.logs import get_logger
 def test_files_are_private_exactly_if_the_agent_confines(tmp_path, monkeypatch, confinement):
     monkeypatch.setattr(confine, "PROTECTED_HARDLINKS", tmp_path / "absent")
     (tmp_path / "plain").touch()
+    (tmp_path / "agent").mkdir()  # open, as an earlier release made it
     expected = 0o100600 if confinement else (tmp_path / "plain").stat().st_mode
     with closing(AgentFolder.open(tmp_path / "agent", "default", "i-1")) as folder:
         confine.prepare(folder, confinement, get_logger())
