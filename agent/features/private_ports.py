@@ -42,12 +42,12 @@ class PrivatePorts(Feature):
         super().__init__(context)
         alone, chosen = is_alone(context.registration), context.options.dynamic_ports
         self._guard = PortGuard(context.agent.instance, context.folder.path, why_not, is_alone=alone)
-        self._closes_all = chosen == PRIVATE or (alone and not chosen)
+        self._closes_all = chosen == PRIVATE
         self._closes_targets = not chosen and context.options.wireguard == ALWAYS
         self._servers: frozenset[str] = frozenset()
         self.guard = self._guard if self._closes_all else None
         """For the runtimes."""
-        if not (chosen or alone):
+        if not chosen:
             context.watched.unsafe.append(KEPT_PUBLIC)
 
     @classmethod

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from agent.features.defaults import KEPT_UNCONFINED, with_defaults
+from agent.features.private_ports import KEPT_PUBLIC, PrivatePorts
 from agent.host.confine import NOTE
 from agent.host.folder import AgentFolder, FolderError
 from agent.options import AgentOptions
 from synod.cli.agent import agent
+from synod.local.commands import agent_words
+from synod.local.state import AgentPlan, NodePlan, State
 
 
 @pytest.fixture
@@ -55,6 +60,19 @@ def test_an_old_directory_keeps_unsafe_settings_until_the_operator_chooses(start
     assert not start("--no-confine")[1]
     start("--dynamic-ports", "private")
     assert start()[0].dynamic_ports == "private"
+
+
+def test_an_old_agent_on_loopback_keeps_its_ports_unless_synod_up_runs_it(start, tmp_path: Path) -> None:
+    def is_closed_and_unsafe(*words: str) -> tuple[bool, list[str]]:
+        known = {"registration.reached_at": "127.0.0.1", "agent.instance": "i-1", "folder.path": tmp_path}
+        context = Mock(options=start(*words)[0], watched=SimpleNamespace(unsafe=[]), **known)
+        return PrivatePorts(context, "").guard is not None, context.watched.unsafe
+
+    start("--dynamic-ports", "public")
+    assert is_closed_and_unsafe() == (False, [KEPT_PUBLIC])
+    state = State("c", [NodePlan(1, "127.0.0.1:1")], [AgentPlan(1)], [], [])
+    given = agent.make_context("agent", agent_words(state, AgentPlan(1), tmp_path)[1:]).params
+    assert is_closed_and_unsafe("--dynamic-ports", given["dynamic_ports"]) == (True, [])
 
 
 def test_a_confined_directory_stays_so_without_the_option(start, tmp_path: Path) -> None:
