@@ -90,7 +90,7 @@ def create(cluster: str, roles: tuple[str, ...], address: str, foreground: bool,
 
     restarts = restarts_agent(folder, traits)
     with changing(folder, plan) as manager:
-        bring_up(folder, manager, restarts_agent=restarts)
+        bring_up(folder, manager, restarts_agent=restarts, traits=traits)
         click.echo(f"API and console: https://{folder.read().at(API_PORT)}/console/")
         if len(folder.endpoints()) == 1:
             make = partial(enrol.create_machine_token, roles=list(ROLES), machines=2, life_s=LIFE_S)

@@ -20,7 +20,7 @@ from synod.cli.failures import misuse
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
 from synod.cli.options import DIRECTORY, FILE, examples, machine_options, option, unknown_tasks_option
 from synod.cli.recovery_key import recovered_keys, recovery_key_option
-from synod.machine import backups, host, restoring, running
+from synod.machine import backups, encryption, host, restoring, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import Manager
 from synod.machine.plan import NODE_PORT, ROLES, SERVER, Machine, options_of
@@ -130,7 +130,9 @@ def _plan(
         hint = "A new machine needs --recovery-key, or for an older backup the copy of the keys: --keys DIR."
         raise MachineError("this machine is not part of a cluster", hint)
     it = planned(folder, cluster, address, host.own_address, foreground)
-    it = folder.write(prepared(it, roles and (SERVER, *roles), list(ROLES))[0])
+    it, _new = prepared(it, roles and (SERVER, *roles), list(ROLES))
+    encryption.require_fit_for_backup(it, backup.file)
+    folder.write(it)
     folder.set_endpoints([it.at(NODE_PORT)])
     return it
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -23,11 +24,11 @@ from synod.cli.machine_traits import Traits, given_in, with_traits
 from synod.cli.output import warn
 from synod.cli.systemd import machine_units
 from synod.local.processes import interrupt_on_sigterm
-from synod.machine import disk, enrol, host, running
+from synod.machine import disk, encryption, enrol, host, roster, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import SYNOD, Foreground
 from synod.machine.managers import Manager, Systemd
-from synod.machine.plan import EDGE, ROLES, WORKER, Machine, options_of
+from synod.machine.plan import EDGE, ROLES, SERVER, WORKER, Machine, options_of
 from synod.machine.tokens import parse_machine_token
 
 
@@ -212,7 +213,7 @@ def _joined_by(token: str, identity: Path) -> str | None:
 def _join(folder: MachineFolder, plan: Callable[[], Machine], traits: Traits) -> None:
     restarts = restarts_agent(folder, traits)
     with changing(folder, plan) as manager:
-        bring_up(folder, manager, restarts_agent=restarts)
+        bring_up(folder, manager, restarts_agent=restarts, traits=traits)
         if isinstance(manager, Foreground) and manager.is_supervisor:
             # Tasks can read this process's arguments, and the token may admit further machines.
             os.execv(SYNOD[0], [*SYNOD, "machine", "start"])
@@ -223,9 +224,15 @@ def restarts_agent(folder: MachineFolder, traits: Traits) -> bool:
     return bool(given_in(traits)) and os.access(folder.file, os.R_OK) and WORKER in folder.read().roles
 
 
-def bring_up(folder: MachineFolder, manager: Manager, *, restarts_agent: bool = False) -> None:
+def bring_up(
+    folder: MachineFolder, manager: Manager, *, restarts_agent: bool = False, traits: Traits | None = None
+) -> None:
+    """Start what the machine's roles need. A server's ``--wireguard`` in ``traits`` becomes its cluster's."""
     if restarts_agent and folder.has_identity("agent"):
         manager.restart("agent", options_of(folder.read(), "agent", str(folder.path)))
     running.set_up(folder, manager, say)
     it = folder.read()
+    is_choosing = SERVER in it.roles and "wireguard" in given_in(traits or {})
+    if is_choosing and roster.on_journal(folder, partial(encryption.change, machine=it)):
+        say(f"machines that join cluster {it.cluster} now get --wireguard {it.wireguard}")
     click.echo(f"{it.name} at {it.address} is part of cluster {it.cluster}: {', '.join(it.roles)}")

@@ -7,14 +7,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 from ipaddress import ip_address
+from pathlib import Path
 
 from cluster.access.roles import WIREGUARD_KEY
 from journal.client import Journal
 from journal.errors import PermissionDenied
+from journal.snapshots.file import reading
+from journal.space.record import VERSION, decode, value_of
+from journal.storage.records import CURRENT
 from journal.util.files import exists
 from synod.machine import roster
 from synod.machine.folder import MachineError, MachineFolder
-from synod.machine.plan import EDGE, WORKER, Machine
+from synod.machine.plan import EDGE, SERVER, WORKER, Machine
 
 ALWAYS, AUTO = "always", "auto"
 MODES = (AUTO, ALWAYS, "off")
@@ -50,21 +54,57 @@ def follow_cluster(folder: MachineFolder, machine: Machine) -> Machine:
     return machine
 
 
+def require_fit_for_backup(machine: Machine, backup: Path) -> None:
+    """Refuse a new machine that could not follow a backup's cluster in the roles that it wants."""
+    machine = machine.with_roles(*machine.wanted)
+    if machine.roles != (SERVER,) and _read_backup(backup) == ALWAYS:
+        try:
+            _require_worker_beside_edge(machine)
+            _require_tunnel(machine)
+        except MachineError as error:
+            hint = "Nothing was restored. Repair that, or give --roles server, which needs no tunnel."
+            raise MachineError(str(error), hint) from None
+
+
 async def publish(journal: Journal, machine: Machine) -> None:
-    """Record a server's choice for machines that join later. Only the first server changes an earlier one."""
-    if machine.wireguard and (machine.is_founder or machine.wireguard == ALWAYS):
-        chosen = await _read(journal)
-        if chosen != machine.wireguard and (machine.is_founder or not chosen):
-            await journal.put(_KEY, machine.wireguard.encode(), label=f"machine {machine.name}")
+    """Record a server's choice for machines that join later, if the cluster has none."""
+    if machine.wireguard and (machine.is_founder or machine.wireguard == ALWAYS) and not await _read(journal):
+        await _write(journal, machine)
+
+
+async def change(journal: Journal, machine: Machine) -> bool:
+    """Make a server's choice that of its cluster; return whether that was another."""
+    is_new = await _read(journal) != machine.wireguard
+    if is_new:
+        await _write(journal, machine)
+    return is_new
+
+
+async def _write(journal: Journal, machine: Machine) -> None:
+    await journal.put(_KEY, machine.wireguard.encode(), label=f"machine {machine.name}")
 
 
 async def _read(journal: Journal) -> str:
-    """Return the cluster's choice, or "". A damaged one counts as the safe one."""
+    """Return the cluster's choice, or "" if it has none."""
     with suppress(PermissionDenied):  # a node of an earlier release, whose cluster has made none
         if record := await journal.get(_KEY):
-            chosen = record.value.decode(errors="replace")
-            return chosen if chosen in MODES else ALWAYS
+            return _mode_of(record.value)
     return ""
+
+
+def _read_backup(file: Path) -> str:
+    """Return the choice in a snapshot, or "" if it has none."""
+    with reading(file) as reader:
+        for key, stored in reader.records():
+            if key == CURRENT + _KEY and (record := decode(key, stored))[VERSION]:
+                return _mode_of(value_of(record))
+    return ""
+
+
+def _mode_of(value: bytes) -> str:
+    """A damaged choice counts as the safe one."""
+    chosen = value.decode(errors="replace")
+    return chosen if chosen in MODES else ALWAYS
 
 
 def _has_worked(folder: MachineFolder) -> bool:
