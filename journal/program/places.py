@@ -30,16 +30,23 @@ def own_addresses() -> set[str]:
 
 
 def server_addresses(endpoints: Iterable[str]) -> set[str]:
-    """Return the addresses of the machines with a node: all of this one's, if it is among them."""
-    servers = {address for endpoint in endpoints for address in addresses_of(host_of(endpoint))}
-    own = own_addresses()
-    return servers | own if servers & own else servers
+    """Return the addresses of the machines with a node: all of this one's, if it may be among them.
+
+    It may if a node's name is unknown here, or stands for loopback, as a Debian machine's own name does.
+    """
+    resolved, own = [addresses_of(host_of(endpoint)) for endpoint in endpoints], own_addresses()
+    servers = set[str]().union(*resolved)
+    return servers if all(_are_foreign(each, own) for each in resolved) else servers | own
 
 
 def is_elsewhere(host: str, servers: Collection[str]) -> bool:
     """Return whether a host is known to be neither loopback nor one of ``server_addresses``."""
-    addresses = addresses_of(host)
-    return bool(addresses) and not any(each in servers or ip_address(each).is_loopback for each in addresses)
+    return _are_foreign(addresses_of(host), servers)
+
+
+def _are_foreign(addresses: Collection[str], known: Collection[str]) -> bool:
+    """Return whether there are addresses, and none is loopback or in ``known``."""
+    return bool(addresses) and not any(each in known or ip_address(each).is_loopback for each in addresses)
 
 
 def file_server_of(path: Path, mounts: Iterable[tuple[str, str, str]]) -> str:

@@ -57,6 +57,14 @@ def test_a_place_on_a_server_does_not_count(tmp_path):
 
 
 @pytest.mark.parametrize(
+    ("addresses", "counts"), [({"127.0.1.1"}, False), (set(), False), ({"203.0.113.2"}, True)]
+)
+def test_a_member_that_may_be_this_machine_is_taken_for_it(tmp_path, monkeypatch, addresses, counts):
+    monkeypatch.setattr("journal.program.places.addresses_of", {"db1": {"203.0.113.1"}, "db2": addresses}.get)
+    assert outlives_servers(tmp_path, ["db1:7401", "db2:7401"]) is counts
+
+
+@pytest.mark.parametrize(
     "text", ["nas:/b", "sftp:-oProxyCommand=x:/b", "sftp:nas:-b", "sftp:nas:/b\n!id", ""]
 )
 def test_a_place_that_sftp_could_misread_is_refused(text):
