@@ -7,6 +7,7 @@ it was made, and neither a snapshot nor a reader of the journal can decrypt them
 ==================================  ===========================================================
 ``identity/recovery/public-key``    the public key, in hex
 ``identity/recovery/keys``          a JSON list of ``Envelope``, the newest last
+``identity/recovery/abandoned``     empty; written to void an offer of a key that nobody saw
 ==================================  ===========================================================
 """
 
@@ -23,6 +24,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 
 PUBLIC_KEY: Final = b"identity/recovery/public-key"
 ENVELOPES: Final = b"identity/recovery/keys"
+ABANDONED: Final = b"identity/recovery/abandoned"
 PREFIX: Final = "synod-recovery-"
 """What a recovery key begins with; the rest is its 32 bytes in base32."""
 

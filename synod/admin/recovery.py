@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 
 import trio
 
 from journal.client import Journal, OfferRejected
-from journal.errors import InvalidRequest, Unavailable
+from journal.errors import InvalidRequest, JournalError, PermissionDenied, Unavailable
 from journal.offers import Delete, Offer, Put
-from journal.security.recovery import ENVELOPES, PUBLIC_KEY, Contents, RecoveryKey, newest_contents
+from journal.security.recovery import ABANDONED, ENVELOPES, PUBLIC_KEY, Contents, RecoveryKey, newest_contents
 
 WAIT_S = 20.0
 POLL_S = 0.1
 NOT_STORED = (
     "the leader has not encrypted the cluster's keys to the recovery key. It needs an identity, and a release"
     " after 1.1.0"
+)
+NOT_REVERTED = (
+    "the new recovery key was not shown, but may be in force, so that nobody can decrypt the keys in new"
+    " backups. Run `synod recovery-key --replace` when the cluster responds"
 )
 
 
@@ -46,20 +49,27 @@ async def wait_until_stored(journal: Journal, is_complete: Callable[[Contents], 
 
 async def set_key(journal: Journal, key: RecoveryKey, *, replace: bool) -> None:
     """Make ``key`` the cluster's recovery key. Raises ``InvalidRequest`` or ``Unavailable``."""
-    old = await journal.get(PUBLIC_KEY)
+    old, abandoned = await journal.get(PUBLIC_KEY), await journal.get(ABANDONED)
     if not replace and await stored_contents(journal):
         raise InvalidRequest("recovery key", "this cluster has one. If it is lost or stolen, give --replace")
-    put, unchanged = Put(PUBLIC_KEY, key.public_key.encode()), (PUBLIC_KEY, old.mod if old else 0)
-    await journal.offer(Offer((put,), expect=(unchanged,), label="synod recovery-key"))
+    put = Put(PUBLIC_KEY, key.public_key.encode())
+    unchanged = (PUBLIC_KEY, old.mod if old else 0), (ABANDONED, abandoned.mod if abandoned else 0)
     try:
+        await journal.offer(Offer((put,), expect=unchanged, label="synod recovery-key"))
         await wait_until_stored(journal, lambda contents: contents.public_key == key.public_key)
+    except OfferRejected, PermissionDenied:
+        raise
     except BaseException:  # nobody will see the key, so no later backup may depend on it
-        with trio.move_on_after(WAIT_S, shield=True), suppress(OfferRejected):
-            await _revert(journal, put.value, old.value if old else None)
+        try:
+            with trio.fail_after(WAIT_S, shield=True):
+                await _revert(journal, put.value, old.value if old else None)
+        except (JournalError, trio.TooSlowError) as error:
+            raise Unavailable(NOT_REVERTED) from error
         raise
 
 
 async def _revert(journal: Journal, new: bytes, old: bytes | None) -> None:
+    await journal.put(ABANDONED, b"", label="synod recovery-key")  # the offer may still be on its way
     record = await journal.get(PUBLIC_KEY)
     if record is not None and record.value == new:
         undo = (Put(PUBLIC_KEY, old),) if old else (Delete(PUBLIC_KEY), Delete(ENVELOPES))

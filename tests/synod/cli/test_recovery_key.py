@@ -4,13 +4,17 @@ import re
 import shlex
 import stat
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
+from journal.client import Journal, OfferRejected
+from journal.errors import Unavailable
 from journal.offers import Offer, Put
 from journal.security.exposure_file import CLOSED, EXPOSURE
 from journal.security.keyring import Keyring
 from journal.security.recovery import (
+    PUBLIC_KEY,
     Contents,
     NodeKeys,
     RecoveryKey,
@@ -22,7 +26,9 @@ from journal.security.recovery import (
 )
 from journal.security.vault import SEALING
 from synod.admin.backup_keys import read_backup_keys
+from synod.admin.recovery import set_key
 from synod.local.state import free_ports
+from tests.agent.world import world
 from tests.journal.space.world import World
 from tests.support.journal.snapshots import save
 from tests.support.restored_nodes import started
@@ -55,6 +61,42 @@ def test_a_leader_that_lacks_a_sealing_key_does_not_drop_it_from_backups():
 @pytest.mark.parametrize("value", [None, b"", b"{", b"[1]", b'[{"public_key": 1}]'])
 def test_a_malformed_record_counts_as_absent(value):
     assert read_envelopes(value) == []
+
+
+class Interrupted(BaseException):
+    """Stands for Ctrl-C, which would end the test run."""
+
+
+@pytest.mark.parametrize("old", [None, b"old"])
+@pytest.mark.parametrize("is_committed", [True, False])
+async def test_a_key_that_nobody_saw_does_not_come_into_force(tmp_path, monkeypatch, old, is_committed):
+    offer, sent = Journal.offer, []
+
+    async def interrupted(journal, first):
+        monkeypatch.setattr(Journal, "offer", offer)
+        sent.append(first)
+        if is_committed:
+            await journal.offer(first)
+        raise Interrupted
+
+    async with world(tmp_path) as here:
+        if old:
+            await here.journal.put(PUBLIC_KEY, old)
+        monkeypatch.setattr(Journal, "offer", interrupted)
+        with pytest.raises(Interrupted):
+            await set_key(here.journal, RecoveryKey(), replace=True)
+        with pytest.raises(OfferRejected):  # if it arrives only now
+            await here.journal.offer(*sent)
+        record = await here.journal.get(PUBLIC_KEY)
+        assert (record and record.value) == old
+
+
+async def test_a_key_that_cannot_be_taken_back_is_reported():
+    journal = AsyncMock(
+        **{"get.return_value": None, "offer.side_effect": Interrupted, "put.side_effect": Unavailable}
+    )
+    with pytest.raises(Unavailable, match=r"may be in force.*--replace"):
+        await set_key(journal, RecoveryKey(), replace=True)
 
 
 @pytest.mark.slow
