@@ -84,7 +84,7 @@ def test_only_a_worker_has_them() -> None:
     ("words", "said"),
     [
         ("machine create --zone a,b", "such as eu-1a; got 'a,b'"),
-        ("join t --zone=", "such as eu-1a; got ''"),
+        ("join t --zone=", "it cannot be empty"),
         ("join t --wireguard on", "is not one of 'auto', 'always', 'off'"),
         ("join t --gpus two", "'two' is not a valid integer"),
         ("join t --attributes rack", "'rack' is not NAME=VALUE"),
