@@ -60,7 +60,7 @@ from agent.decide.retention import KEEP_STOPPED_TASKS_MAX, surplus
 from agent.decide.stamps import Stamps
 from agent.decide.traffic import Traffic
 from agent.decide.view import KEEP_STOPPED_S_DEFAULT, View
-from agent.host.boots import read_ends, read_stops
+from agent.host.boots import note_terminated, read_ends, read_stops
 from agent.host.folder import AgentFolder
 from agent.host.task_inputs import Giver
 from agent.net.ports import busy_ports
@@ -220,6 +220,7 @@ class Agent:
         )
         self.machine.expect(self._local)
         self._inspector = Inspector(self.machine, self._local)
+        note_terminated(folder.path, boot)
         ends = read_ends(folder.path, {local.boot for local in self._local.values()} - {"", boot})
         self.boots = Boots(
             current=boot, ends=ends, containers=self.machine.containers, stops=read_stops(folder.path)

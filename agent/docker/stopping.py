@@ -14,16 +14,29 @@ from agent.docker.bridges import CLUSTER
 from agent.supervision.boot_notes import note_stop
 
 
+def _note(folder: Path, labels: Mapping[str, str]) -> bool:
+    return note_stop(f"{folder}/tasks/{labels.get(spec.TASK, '')}/{labels.get(spec.CONTAINER, '')}")
+
+
+def note_all(socket: Path, instance: str, folder: Path) -> None:
+    """Note that the running containers of an agent are about to be stopped. ``folder`` is the agent's."""
+
+    async def note() -> None:
+        async with DockerApi(socket) as api:
+            for each in await api.containers([f"{spec.INSTANCE}={instance}"]):
+                if each["State"] == "running" and spec.PAUSE not in each["Labels"]:
+                    _note(folder, each["Labels"])
+
+    with suppress(DockerAway):
+        trio.run(note)
+
+
 def stop_all(socket: Path, instance: str, patience_s: float, folder: Path | None = None) -> int:
     """Stop every container of an agent that does not run itself; return how many ran.
 
     They stay where they are: the agent's next life reports how they ended. An engine that is away
     runs nothing that could be stopped. ``folder``: the agent's, where each stop is noted first.
     """
-
-    def is_noted(labels: Mapping[str, str]) -> bool:
-        task, container = labels.get(spec.TASK, ""), labels.get(spec.CONTAINER, "")
-        return folder is None or note_stop(f"{folder}/tasks/{task}/{container}")
 
     async def kill(api: DockerApi, container: str) -> None:
         with suppress(DockerRefused):  # it has ended meanwhile
@@ -38,7 +51,7 @@ def stop_all(socket: Path, instance: str, patience_s: float, folder: Path | None
                 for each in running:
                     if each["Id"] in pauses:
                         continue
-                    if is_noted(each["Labels"]):
+                    if folder is None or _note(folder, each["Labels"]):
                         nursery.start_soon(api.stop, each["Id"], patience_s)
                     else:  # an exit with 0 would pass for its success
                         nursery.start_soon(kill, api, each["Id"])

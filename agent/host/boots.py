@@ -16,8 +16,8 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from agent.decide.machine_end import BootEnd
-from agent.supervision.boot_notes import SIGTERM_NOTE, STOP_NOTE
+from agent.decide.machine_end import SHUTDOWN_S_MAX, SIGTERM_SKEW_S, BootEnd
+from agent.supervision.boot_notes import SIGTERM_NOTE, STOP_NOTE, note_stop
 
 SHUTDOWN_NOTE = "shutdown"
 
@@ -41,6 +41,21 @@ def read_ends(folder: Path, boots: Collection[str]) -> dict[str, BootEnd]:
             elif note.stem != SHUTDOWN_NOTE:
                 sigterms[boot][note.stem.removeprefix(SIGTERM_NOTE)] = note.stat().st_mtime
     return {boot: BootEnd(shutdown_at=shutdown_at(folder, boot), sigterm_at=sigterms[boot]) for boot in boots}
+
+
+def note_terminated(folder: Path, boot: str) -> None:
+    """Mark the processes that exited after their supervisor got SIGTERM in this boot, as stopped.
+
+    The end of a session or of a surrounding unit signals them all, and no reboot follows.
+    """
+    with suppress(OSError):
+        signalled_at = (folder / f"{SIGTERM_NOTE}process.{boot}").stat().st_mtime
+        for end in (
+            *folder.glob("tasks/*/[!.]*/exit.json"),
+            *folder.glob("tasks/*/[!.]*/restart.*/exit.json"),
+        ):
+            if -SIGTERM_SKEW_S <= end.stat().st_mtime - signalled_at <= SHUTDOWN_S_MAX:
+                note_stop(str(folder.joinpath(*end.relative_to(folder).parts[:3])))
 
 
 def read_stops(folder: Path) -> dict[str, set[str]]:

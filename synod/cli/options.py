@@ -34,7 +34,7 @@ NODE = click.IntRange(1, 2**32 - 1)
 YEAR_S = 365 * 86_400
 MAY_BE_EMPTY = {
     *("--args", "--entrypoint", "--before", "--drain-cmd", "--idle-cmd", "--health-cmd", "--dump", "--load"),
-    *("--cgroup-parent", "--http-listen", "--direct-listen", "--directory", "--contact"),
+    *("--cgroup-parent", "--http-listen", "--direct-listen", "--directory", "--contact", "--pool"),
     *("--label", "--description", "--reason", "--start", "--end"),
 }
 """The options for which an empty value means "none". For others, it is likely an unset shell variable."""

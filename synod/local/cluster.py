@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING
 from journal.util.files import exists
 from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE
 from synod.local.images import ignores_images
-from synod.local.kinds import KINDS, kind_of
+from synod.local.kinds import STOP_ORDER, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
 from synod.local.processes import (
     Children,
@@ -54,7 +54,7 @@ from synod.local.state import (
     require_port,
 )
 from synod.local.view import NodeView, ballot_of, view_of, what_is_missing
-lazy from synod.local.tasks import containers, stop_tasks
+lazy from synod.local.tasks import containers, note_tasks, stop_tasks
 
 if TYPE_CHECKING:
     from journal.status import NodeStatus
@@ -398,14 +398,15 @@ class LocalCluster(ClusterPlan):
         with self._file.changing() as state:
             alive = self._alive(state)
             wanted = {name: ref for name, ref in alive.items() if only is None or name in only}
-            for kind in KINDS:
+            idle = [plan for plan in state.all_agents if tasks and (only is None or plan.name in only)]
+            agents = [(self.agent_folder(plan.agent), plan.docker_socket) for plan in idle]
+            for kind in STOP_ORDER:
                 killed += self._stop_kind(kind, wanted, patience_s)
+                if kind == "agent":
+                    note_tasks(agents)
             if tasks:
                 stop_proxies(self.folder, (name for name in state.extras if only is None or name in only))
-                idle = [plan for plan in state.all_agents if only is None or plan.name in only]
-                stop_tasks(
-                    ((self.agent_folder(plan.agent), plan.docker_socket) for plan in idle), self._children
-                )
+                stop_tasks(agents, self._children)
             killed += self._stop_kind("node", wanted, patience_s)
             state.running = {name: ref for name, ref in state.running.items() if ref.alive}
         return killed

@@ -51,7 +51,8 @@ KINDS: Final = {
     "scheduler": Kind("scheduler", 400),
     "agent": Kind("agent", 300),
 }
-"""In the order in which they are stopped."""
+STOP_ORDER: Final = tuple(dict.fromkeys(("scheduler", "agent", *KINDS)))
+"""What tasks may use is stopped after their agents."""
 
 
 def kind_of(name: str) -> str:

@@ -64,15 +64,30 @@ def _recorded(agents: Iterable[Path], name: str) -> dict[ProcessRef, Path]:
     return {ref: folder for ref, folder in folders.items() if ref.alive}
 
 
+def note_tasks(agents: Sequence[tuple[Path, str]]) -> None:
+    """Note that all tasks of these stopped agents are about to be stopped. ``agents``: as for ``end_tasks``.
+
+    Call it before anything that they use is stopped: a task that loses its input may exit with 0.
+    """
+    for container in _recorded([folder for folder, _socket in agents], "process.json").values():
+        note_stop(str(container))
+    for folder, socket in agents:
+        if socket and (instance := instance_of(folder)):
+            from agent.docker.stopping import note_all
+
+            note_all(Path(socket), instance, folder)
+
+
 def end_tasks(agents: Sequence[tuple[Path, str]], children: Children, term_s: float) -> None:
     """Stop all tasks under these agents' folders; beside each the socket of its Docker engine, or nothing.
 
     Each stop is noted first, so that the next agent takes no exit code for a task's own result.
     """
+    note_tasks(agents)
     folders = [folder for folder, _socket in agents]
     for sig, patience_s in ((signal.SIGTERM, term_s), (signal.SIGKILL, KILL_PATIENCE_S)):
         running = _recorded(folders, "process.json")
-        # All first: one container's end may end another. Without a note, none must get to exit with 0.
+        # Without a note, as on a full disk, none must get to exit with 0.
         signals = {ref: sig if note_stop(str(own)) else signal.SIGKILL for ref, own in running.items()}
         for ref, chosen in signals.items():
             with contextlib.suppress(OSError):  # it has just exited

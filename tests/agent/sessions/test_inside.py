@@ -16,6 +16,7 @@ from agent.client.follow import Selection
 from agent.serve.task_metadata import PORT_FILE, listen_for_runtime
 from cluster.ops import ClusterError
 from cluster.records import ContainerDependency, DependencyCondition, LogConfiguration, PortMapping, StopCode
+from cluster.records.tasks import SYNOD_STOPPED
 from journal.program.logs import get_logger
 from synod.cli.merged_logs import print_merged
 from synod.local import LocalCluster
@@ -215,8 +216,8 @@ async def test_down_stops_containers_and_up_reports_them(cluster: LocalCluster, 
         await trio.to_thread.run_sync(lambda: cluster.stop(only=["agent-2"]))
         await trio.to_thread.run_sync(cluster.start_agent, 2)
         after = await here.until(view.id, "STOPPED")
-        assert after.status is not None and after.status.exit_code == 143
-        assert after.status.stopped_reason == "Essential container in task exited"
+        assert after.status is not None and after.status.exit_code is None
+        assert after.status.stopped_reason == SYNOD_STOPPED
 
 
 async def follow_until(command: list[str], word: bytes) -> str:

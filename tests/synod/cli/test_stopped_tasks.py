@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -12,6 +14,7 @@ import pytest
 from synod.local import LocalCluster
 from synod.local.aws import client
 from synod.local.state import free_ports
+from synod.local.tasks import supervisors
 from tests.support.paced import until
 from tests.synod.cli.conftest import ALONE, Synod
 
@@ -37,13 +40,32 @@ def local(synod: Synod, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iter
 def test_a_job_that_synod_down_stopped_runs_again(local: LocalCluster, synod: Synod, tmp_path: Path) -> None:
     work = "echo begun; [ $SYNOD_ATTEMPT = 1 ] && { sleep 600 & wait; }; echo finished"
     steps = {"saves": {"command": f"trap 'exit 0' TERM; {work}"}, "plain": {"command": work}}
+    api = local.running()["api"]  # this step ends by itself, with 0, as soon as what it reads from is gone
+    reads = f"[ $SYNOD_ATTEMPT = 1 ] && {{ while grep -qs . /proc/{api}/cmdline; do :; done; exit 0; }}"
+    steps["reads"] = {"command": f"echo begun; {reads}; echo finished"}
     (tmp_path / "work.json").write_text(json.dumps({"files": False, "tasks": steps}))
     assert synod("job", "run", str(tmp_path / "work.json")).code == 0
-    until(lambda: synod("job", "logs", "work").out.count("begun") == 2)
+    until(lambda: synod("job", "logs", "work").out.count("begun") == 3)
     assert synod("down").code == 0 and synod(*UP).code == 0
     assert synod("job", "wait", "work").code == 0
-    assert synod("job", "logs", "work").out.count("finished") == 2
-    assert synod("job", "attempts", "work").out.count("LOST") == 2
+    assert synod("job", "logs", "work").out.count("finished") == 3
+    assert synod("job", "attempts", "work").out.count("LOST") == 3
+
+
+def test_a_job_that_was_signalled_with_its_cluster_runs_again(local, synod, tmp_path) -> None:
+    work = "trap 'exit 0' TERM; echo begun; [ $SYNOD_ATTEMPT = 1 ] && { sleep 600 & wait; }; echo finished"
+    (tmp_path / "work.json").write_text(json.dumps({"files": False, "tasks": {"saves": {"command": work}}}))
+    assert synod("job", "run", str(tmp_path / "work.json")).code == 0
+    until(lambda: "begun" in synod("job", "logs", "work").out)
+    local.stop(tasks=False)
+    folder = local.agent_folder(1)
+    [supervisor], [task] = supervisors([folder]), local.tasks()
+    os.kill(supervisor.pid, signal.SIGTERM)
+    until(lambda: any(folder.glob("sigterm-process.*")))
+    os.killpg(task.pid, signal.SIGTERM)
+    until(lambda: any(folder.glob("tasks/*/*/exit.json")))
+    assert synod(*UP).code == 0 and synod("job", "wait", "work").code == 0
+    assert "finished" in synod("job", "logs", "work").out
 
 
 def test_an_image_is_ignored_only_if_asked_or_kept(local: LocalCluster, synod: Synod, tmp_path: Path) -> None:
