@@ -114,7 +114,8 @@ class Creator:
         guard, as_defined = self.link.port_guard(), container
         if bindings:
             container = mesos.with_ports(container, bindings)
-        of_image = (await self.api.image(image) or {}).get("Config") if local.given.sdk_settings else None
+        gets_defaults = local.given.sdk_settings or local.task.job
+        of_image = (await self.api.image(image) or {}).get("Config") if gets_defaults else None
         config = spec.create_config(
             local,
             container,

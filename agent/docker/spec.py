@@ -13,6 +13,7 @@ from agent.decide.volumes import Unfit, shared_folder, volume_of
 from agent.docker.api import SECOND_NS
 from agent.docker.log_driver import LogDefaults, log_config
 from agent.docker.network import joining, of_pause
+from agent.host import temporary
 from agent.host.size import CPU_UNITS_A_CORE
 from agent.host.task_inputs import own_address, variables_of
 from cluster.containers.runtimes import ATTACH_LABEL
@@ -125,6 +126,8 @@ def create_config(
     container = named_after_task(container, local.id, local.task, local.definition)
     own = {**(environment or {}), "SYNOD_TASK": local.id, "SYNOD_CONTAINER": container.name}
     own.update(own_address(own, local.id, container.name))
+    if local.task.job and not any(it.startswith("TMPDIR=") for it in image_variables):
+        own["TMPDIR"] = temporary.IN_CONTAINER
     variables = {**own, **variables_of(local, container.name, image_variables)}
     config: dict[str, Any] = {
         "Image": str(Image.parse(container.image)),

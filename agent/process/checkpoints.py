@@ -6,8 +6,6 @@ link to its task's home. The checkpoint itself is no link, because ``find`` and 
 
 from __future__ import annotations
 
-import os
-import stat
 from contextlib import suppress
 from pathlib import Path
 
@@ -19,12 +17,8 @@ from cluster.kinds import digest
 from cluster.records.tasks import JobTask
 
 
-def _links() -> Path:
-    return Path(f"/var/tmp/synod-{user}") if (user := os.geteuid()) else temporary.LINKS
-
-
 def _stable_path(task: JobTask) -> Path:
-    return _links() / digest(f"{task.job}/{task.step}/{task.index}")[:24] / CHECKPOINT
+    return temporary.links() / digest(f"{task.job}/{task.step}/{task.index}")[:24] / CHECKPOINT
 
 
 def aliases_of(local: LocalTask, name: str) -> list[str]:
@@ -38,7 +32,7 @@ def link(task: JobTask, home: Path) -> Path:
     """Return the checkpoint's stable path, or its own if that cannot lead to ``home``."""
     path, home = _stable_path(task), home.absolute()
     with suppress(OSError):
-        if _is_own(path.parent.parent):
+        if temporary.is_own(path.parent.parent):
             earlier = _target(path.parent)
             if earlier not in (None, home) and not _runs(earlier):
                 path.parent.unlink()
@@ -53,15 +47,6 @@ def unlink(local: LocalTask, home: Path) -> None:
     if local.task.job and _target(name := _stable_path(local.task.job).parent) == home.absolute():
         with suppress(OSError):
             name.unlink()
-
-
-def _is_own(directory: Path) -> bool:
-    """Create the directory of the links; say whether no other user can change it."""
-    with suppress(FileExistsError):
-        directory.mkdir()
-        directory.chmod(0o755)  # whatever the umask
-    facts = directory.lstat()
-    return stat.S_ISDIR(facts.st_mode) and facts.st_uid == os.geteuid() and not facts.st_mode & 0o022
 
 
 def _target(name: Path) -> Path | None:

@@ -98,10 +98,13 @@ def make_spec(
         name = name_of(unnamed[0]) if unnamed else container.user.partition(":")[0] or str(account)
         environment = {
             "HOME": str(_own_folder(base / "work", user)),
-            "TMPDIR": os.environ.get("TMPDIR") or temporary.link_to(_own_folder(base / temporary.NAME, user)),
+            "TMPDIR": os.environ.get("TMPDIR") or _own_temporary(base, user),
             "USER": name,
             **environment,
         }
+    if local.task.job:  # never the agent's, which a job that cleans up would empty
+        own = temporary.IN_CONTAINER if is_sandbox else _own_temporary(base, user)
+        environment = {**environment, "TMPDIR": own}
     environment = {**environment, **job_directories.for_process(local, base.parent, user)}
     if local.task.job and local.has_directories and not is_sandbox:
         checkpoint = checkpoints.link(local.task.job, job_directories.home_of(base.parent))
@@ -441,6 +444,10 @@ def _environment(
         found[f"SYNOD_VOLUME_{re.sub('[^A-Z0-9]', '_', name.upper())}"] = str(path)
     found.update({variable.name: variable.value for variable in container.environment})
     return found
+
+
+def _own_temporary(base: Path, user: tuple[int, int, list[int]] | None) -> str:
+    return temporary.link_to(_own_folder(base / temporary.NAME, user))
 
 
 def _own_folder(path: Path, user: tuple[int, int, list[int]] | None) -> Path:

@@ -15,7 +15,7 @@ TASK = JobTask(job="train-0000ff", step="main", index=0, attempt=1)
 
 @pytest.fixture
 def links(tmp_path, monkeypatch):
-    monkeypatch.setattr(checkpoints, "_links", lambda: tmp_path / "links")
+    monkeypatch.setattr("agent.host.temporary.links", lambda: tmp_path / "links")
     return tmp_path / "links"
 
 
