@@ -290,10 +290,18 @@ class DirectoryKeeper:
         return archive if self.store.find(archive, saved.output_bytes) else None  # or it is shared
 
     async def _save_output(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
-        """Save a task's output with what it wrote in its private working directory."""
-        trees = [_tree(local, home / OUTPUT)] if _has_entries(f"{home}/{OUTPUT}") else []
+        """Save a task's output with what it wrote in its private working directory.
+
+        That stands in for an empty output only in a result: a later step would take it for its input.
+        """
+        is_result = local.task.job is not None and local.task.job.is_result
         try:
-            trees += await self._written(local, home)
+            trees = await self._written(local, home)
+            if _has_entries(f"{home}/{OUTPUT}"):
+                trees.insert(0, _tree(local, home / OUTPUT))
+            elif trees and not is_result:
+                (home / OUTPUT).mkdir(exist_ok=True)  # the task may have removed it
+                trees.insert(0, _tree(local, home / OUTPUT))
         except (OSError, StoreError) as error:
             return replace(
                 saved, failure=f"JobDirectoryError: its working directory cannot be read: {_text(error)}"

@@ -9,7 +9,8 @@ from __future__ import annotations
 import hashlib
 import os
 import stat
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -44,12 +45,14 @@ def written_trees(local: LocalTask, home: Path, tick: Callable[[], None]) -> lis
     """
     assert local.task.job is not None
     directories, script = written_in(local, home), local.task.job.script or ""
-    in_output: dict[tuple[str, int], str] = {}
-    for path, facts in islice(entries(f"{home}/{OUTPUT}"), ENTRIES_MAX if directories else 0):
-        if stat.S_ISREG(facts.st_mode):
-            in_output[path.rpartition("/")[2], facts.st_size] = path
     trees = [Tree(top, aliases_of(local, FILES) if top.name == FILES else ()) for top in directories]
-    trees = [tree._replace(only=_written_paths(tree, script, in_output, tick)) for tree in trees]
+    new = [_new_paths(tree, script, tick) for tree in trees]
+    written = [f"{tree.directory}/{path}" for tree, paths in zip(trees, new, strict=True) for path in paths]
+    copied = _copied(written, f"{home}/{OUTPUT}", tick) if written else set()
+    trees = [
+        tree._replace(only=_with_parents(it for it in paths if f"{tree.directory}/{it}" not in copied))
+        for tree, paths in zip(trees, new, strict=True)
+    ]
     return [tree for tree in trees if tree.only]
 
 
@@ -58,15 +61,13 @@ def _is_own(path: str, script: str, *, has_copy: bool) -> bool:
     return path == script or (path.startswith(".") and not has_copy)
 
 
-def _written_paths(
-    tree: Tree, script: str, in_output: Mapping[tuple[str, int], str], tick: Callable[[], None]
-) -> set[str]:
-    """Return what is new and worth saving, with its parents. ``in_output``: paths by name and size."""
+def _new_paths(tree: Tree, script: str, tick: Callable[[], None]) -> list[str]:
+    """Return what is new and worth saving. It ends early only with too much to save, even without copies."""
     top, has_copy = tree.directory, tree.directory.name == FILES
     manifest = Manifest.unpack(top.with_name(SENT).read_bytes()).entries if has_copy else ()
     sent = {os.fsdecode(entry.path): entry for entry in manifest}
-    written, due = set[str](), [""]
-    while due and len(written) <= ENTRIES_MAX:
+    written, due = list[str](), [""]
+    while due and len(written) <= 2 * ENTRIES_MAX:
         with os.scandir(top / (parent := due.pop())) as listing:
             for file in listing:
                 tick()
@@ -79,11 +80,18 @@ def _written_paths(
                     due.append(f"{path}/")
                 elif file.is_symlink() and link_within(top, tree.aliases, path, os.readlink(file)) is None:  # noqa: PTH115
                     continue
-                if _is_new(file, sent.get(path)) and not _is_in_output(file, in_output):
-                    while path and path not in written:
-                        written.add(path)
-                        path = path.rpartition("/")[0]
+                if _is_new(file, sent.get(path)):
+                    written.append(path)
     return written
+
+
+def _with_parents(paths: Iterable[str]) -> set[str]:
+    found = set[str]()
+    for path in paths:
+        while path and path not in found:
+            found.add(path)
+            path = path.rpartition("/")[0]
+    return found
 
 
 def listed(trees: Sequence[Tree]) -> str:
@@ -95,10 +103,42 @@ def listed(trees: Sequence[Tree]) -> str:
     return first + more
 
 
-def _is_in_output(file: os.DirEntry[str], in_output: Mapping[tuple[str, int], str]) -> bool:
-    facts = file.stat(follow_symlinks=False)
-    copy = in_output.get((file.name, facts.st_size)) if stat.S_ISREG(facts.st_mode) else None
-    return copy is not None and _digest(copy) == _digest(file.path)
+def _copied(written: Sequence[str], output: str, tick: Callable[[], None]) -> set[str]:
+    """Return the written files that have a copy of their own in the output, with their name and content."""
+    copies = _by_name_and_size(islice(entries(output), ENTRIES_MAX))
+    alike = defaultdict[tuple[str, bytes], tuple[list[str], list[str]]](lambda: ([], []))
+    for key, originals in _by_name_and_size((path, os.lstat(path)) for path in written).items():
+        for side, paths in enumerate((originals, copies[key]) if key in copies else ()):
+            for path in paths:
+                tick()
+                alike[key[0], _digest(path)][side].append(path)
+    return {path for sides in alike.values() for path in _paired(*sides)}
+
+
+def _by_name_and_size(files: Iterable[tuple[str, os.stat_result]]) -> dict[tuple[str, int], list[str]]:
+    found: dict[tuple[str, int], list[str]] = {}
+    for path, facts in files:
+        if stat.S_ISREG(facts.st_mode):
+            found.setdefault((path.rpartition("/")[2], facts.st_size), []).append(path)
+    return found
+
+
+def _paired(originals: Sequence[str], copies: Sequence[str]) -> Iterator[str]:
+    """Yield those of some equal files that a copy stands for: one each, first by the longest end of their
+    paths. Where it is not clear which were copied, none is."""
+    for depth in range(max((path.count("/") for path in copies), default=0), 0, -1):
+        ends = defaultdict[tuple[str, ...], tuple[list[str], list[str]]](lambda: ([], []))
+        for side, paths in enumerate((originals, copies)):
+            for path in paths:
+                ends[tuple(path.split("/")[-depth:])][side].append(path)
+        originals, copies = list[str](), list[str]()
+        for own, others in ends.values():
+            if len(own) <= len(others):
+                yield from own
+                copies += others[len(own) :]
+            else:
+                originals += own
+                copies += others
 
 
 def _digest(path: str) -> bytes:

@@ -180,9 +180,10 @@ def fetched(synod, *words):
                 "plain": f"command: 'touch a; echo >> data/in.txt', {on(PLAIN)}",
                 "boxed": f"command: 'touch a; ln -s /synod/files/a b', image: '{IMAGE}'",
                 "both": "command: 'echo 1 >a; echo 2 >b; cp a b $SYNOD_OUTPUT; echo 3 >b; ln b c'",
-                "last": "command: cp $SYNOD_INPUTS/plain/a ., after: [plain, both]",
+                "last": "command: cp $SYNOD_INPUTS/plain/.written/a ., after: [plain, both]",
             },
-            "both/.written/b both/.written/c both/a both/b boxed/a boxed/b last/a plain/a plain/data/in.txt",
+            "both/.written/b both/.written/c both/a both/b boxed/a boxed/b last/a"
+            " plain/.written/a plain/.written/data/in.txt",
         ),
         (
             "files: false",
