@@ -7,12 +7,15 @@ depended on another or shared a volume with it.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from api.apply.steps import PlanInvalid
 from cluster.containers.runtimes import DOCKER, PROCESS, kinds_in, needs_container, runtime_for, runtimes_of
 from cluster.deployments.projects import is_active, service_name, services_of
+from cluster.fit.feasible import Judge, need_of
+from cluster.query import BudgetSpent
 from cluster.records import InstanceStatus, TaskDefinition
 from cluster.records.pins import (
     COMPOSE_MEMORY_MIB,
@@ -21,7 +24,7 @@ from cluster.records.pins import (
     pinned_volumes,
     shared_volumes,
 )
-from cluster.state import ClusterState, ServiceView
+from cluster.state import ClusterState, InstanceView, ServiceView
 from cluster.storage.handover import Overlapping, unstopped, uses_in, uses_of
 from cluster.storage.volumes import Whereabouts, named
 from journal.offers import Offer
@@ -164,7 +167,8 @@ def host_path_data(
     """Return the offers that give a project's new volume for host paths its home where they are written
     until now, and notes. Placement would choose any machine, and keep the services away from their data.
 
-    Raises ``PlanInvalid`` if that place is not known, unless the file's constraints choose one.
+    Raises ``PlanInvalid`` if that place is not known, unless the file's constraints choose one machine
+    that may have the data.
     """
     name = host_paths_name(project)
     users = [(it, volume) for it in wanted.values() for volume in pinned_volumes(it) if volume.name == name]
@@ -198,12 +202,30 @@ def host_path_data(
         if hosts
         else "were written by tasks that have stopped"
     )
-    if any(definition.placement_constraints for definition, _ in users):
-        return [], [f"host paths {seen}; the constraints must exclude the machines without the data"]
+    chosen = _only_match(state, machines, [definition for definition, _ in users])
+    if chosen and (chosen in hosts or not hosts):
+        note = f"host paths {seen}; the constraints choose instance {named([chosen])}, and its data"
+        return list(where.conditions(chosen)), [note]
     raise PlanInvalid(
-        f"host paths {seen}, and their services could start on a machine without the data; choose one with"
-        " `deploy.placement.constraints: [node.hostname == NAME]`"
+        f"host paths {seen}, and their services could start on a machine without the data; choose one that"
+        " has it with `deploy.placement.constraints: [node.hostname == NAME]`"
     )
+
+
+def _only_match(
+    state: ClusterState, machines: Sequence[InstanceView], definitions: Sequence[TaskDefinition]
+) -> str:
+    """Return the id of the one machine that satisfies the constraints of all definitions, or else ""."""
+    judges = [Judge(state, need_of(definition)) for definition in definitions]
+    with suppress(BudgetSpent):
+        matches = [
+            view.id
+            for view in machines
+            if all(check(judge.facts(view, 0)) for judge in judges for check in judge.checks)
+        ]
+        if len(matches) == 1:
+            return matches[0]
+    return ""
 
 
 def image_data_notes(

@@ -427,21 +427,28 @@ async def test_a_service_stays_where_it_has_written_its_host_path(tmp_path, auto
     anchor = host_paths_name("shop")
     volume = {"scope": "shared", "autoprovision": True, "labels": {PINNED: YES}}
 
-    def db(project):
-        made = member("db", writes=["/srv"], count=1)(project)
-        made["definition"]["volumes"].append({"name": anchor, "dockerVolumeConfiguration": volume})
-        return made
+    def db(expression):
+        def of(project):
+            made = member("db", writes=["/srv"], count=1)(project)
+            made["definition"]["volumes"].append({"name": anchor, "dockerVolumeConfiguration": volume})
+            made["definition"]["placementConstraints"] = [{"type": "memberOf", "expression": expression}]
+            return made
+
+        return of
 
     async with site(tmp_path) as it:
-        await it.start("d")
-        apart = [{"type": "distinctInstance"}]
+        await it.start("d", label="d")
+        await it.start("e", label="e", empty="")
+        apart = [{"type": "distinctInstance"}, {"type": "memberOf", "expression": "attribute:empty !exists"}]
         await it.merged("shop-db", ("db", ["/srv"], {}), count=count, placementConstraints=apart)
-        hosts = {task.instance for task in it.running()}
-        await it.apply(db, settle=False)
+        hosts, anywhere = {task.instance for task in it.running()}, "attribute:here exists"
+        for expression in {0: [anywhere], 1: [], 2: [anywhere, "attribute:label == e"]}[count]:
+            with pytest.raises(Refused, match="without the data"):
+                await it.apply(db(expression))
+        await it.apply(db(anywhere if count == 1 else "attribute:label == d"), settle=False)
         await it.shared.here.feed.until(lambda _: it.service("shop-db").project)
         home = it.shared.state.volume(CLUSTER, anchor)
-        is_warned = any("without the data" in note for note in it.said["notes"])
-        assert is_warned if count != 1 else not is_warned and home and {home.record.instance} == hosts
+        assert {home.record.instance} == (hosts if count == 1 else {"i-d"})
 
 
 def test_host_paths_overlap_inside_and_around_each_other():
