@@ -18,6 +18,7 @@ from agent.client.logs import TIMEOUT_S, LogsAway, LogsRemoved
 from agent.logs.kept import Kept
 from agent.logs.lines import Lines, Wanted
 from agent.logs.pages import Page
+from agent.logs.parcels import Parcel
 from agent.logs.serve import PAGES_PATH, PARTS_PATH
 from api.core.calls import Api
 from api.ecs.log_groups import is_foreign
@@ -39,10 +40,15 @@ HOMES_RETRIED_MAX = 3
 CONDITIONS_MAX = 500
 """The journal limits an offer's operations."""
 NO_RECEIVER = "no machine stays that may keep them"
+NONE_CONNECTED = "no machine is connected that may keep them"
 
 
 class _SourceFailed(LogsAway):
     """No other receiver can help."""
+
+
+class _SourceTooOld(_SourceFailed, NotKept):
+    """Nor can another attempt, until its agent is upgraded."""
 
 
 def receivers(state: ClusterState, teams: Collection[str], cluster: str, task: str) -> list[InstanceView]:
@@ -115,6 +121,11 @@ def _kind_of(kept: Kept) -> str:
     return kept.group or ("of jobs" if kept.job else "")
 
 
+def _copy_name(kept: Kept) -> tuple[str, str, str, bool]:
+    """A machine may have both the parcel of a job's log and all of it."""
+    return kept.cluster, kept.task, kept.container, bool(kept.job and not kept.group)
+
+
 class _Attempt:
     def __init__(self, api: Api, agents: LogAgents, source: InstanceView) -> None:
         self._api, self._agents, self._source = api, agents, source
@@ -127,7 +138,7 @@ class _Attempt:
         """Why logs that must be kept have no machine to go to."""
         self._refusals: defaultdict[str, dict[str, str]] = defaultdict(dict)
         """Why machines have refused, by kind and id. They are not sent other logs of that kind."""
-        self._arrived: dict[str, set[tuple[str, str, str]]] = {}
+        self._arrived: dict[str, set[tuple[str, str, str, bool]]] = {}
         """By receiver, the moved logs that it had when it was first asked."""
 
     async def run(self) -> Outcome:
@@ -153,7 +164,7 @@ class _Attempt:
         return self._outcome
 
     async def _try(self, cluster: str, kind: str, move: Callable[[], Awaitable[None]]) -> None:
-        """Note why a move fails: one log must not hold up the others."""
+        """Note why a move fails: one log must not hold up the others, and one of no kind keeps no machine."""
         await trio.lowlevel.checkpoint()  # a log that is not sent waits for nothing
         source = self._api.live.state.instance(self._source.cluster, self._source.id)
         if source is None or source.status is not InstanceStatus.DRAINING:
@@ -165,7 +176,10 @@ class _Attempt:
             self._not_kept.add((cluster, kind))
             (self._holds if kind else self._outcome.losses).add(str(refusal))
         except LogsAway as away:
-            self._failure = away
+            if kind:
+                self._failure = away
+            else:
+                self._outcome.losses.add(str(away))
 
     def _is_genuine(self, kept: Kept, cluster: str) -> bool:
         teams, tenants = self._api.teams.names(), self._api.live.state.shares(cluster)
@@ -175,8 +189,11 @@ class _Attempt:
     async def _send(
         self, kind: str, views: Sequence[InstanceView], send: Callable[[InstanceView], Awaitable[None]]
     ) -> None:
-        """Send to the first machine that takes it. Raises ``NotKept`` if all refuse, else ``LogsAway``."""
-        failure, refusals = LogsAway("no machine is connected that may keep them"), self._refusals[kind]
+        """Send to the first machine that takes it.
+
+        Raises ``NotKept`` if all refuse or are disconnected, else ``LogsAway``.
+        """
+        failure, refusals = None, self._refusals[kind]
         willing = [it for it in views if it.connected and it.id not in refusals]
         untried = [it for it in willing if it.id not in self._failed]
         failed = [it for it in willing if it.id in self._failed]
@@ -185,7 +202,7 @@ class _Attempt:
                 await send(home)
             except _SourceFailed:
                 raise
-            except NotKept as refusal:
+            except (NotKept, AgentTooOld) as refusal:
                 refusals[home.id] = str(refusal)
             except LogsAway as away:
                 failure = away
@@ -193,9 +210,11 @@ class _Attempt:
             else:
                 self._outcome.used.add((home.cluster, home.id))
                 return
-        if all(it.id in refusals for it in views):
-            raise NotKept(refusals[views[0].id] if views else NO_RECEIVER)
-        raise failure
+        if any(it.id not in refusals for it in willing):
+            raise failure or LogsAway("the machines that may keep them have failed")
+        if any(it.id not in refusals for it in views):
+            raise NotKept(NONE_CONNECTED)
+        raise NotKept(refusals[views[0].id] if views else NO_RECEIVER)
 
     async def _copy(
         self, kept: Kept, read: Callable[[Wanted], Awaitable[Lines | None]], home: InstanceView, path: str
@@ -216,21 +235,31 @@ class _Attempt:
     # -- tasks' logs ------------------------------------------------------------------
 
     async def _move_log(self, kept: Kept, cluster: str) -> None:
+        """A job's log goes as a parcel, which lasts as long as the job. A longer one also goes whole."""
         moved = replace(kept, cluster=cluster)
 
         async def send(home: InstanceView) -> None:
             if home.id not in self._arrived:  # this also checks its identity, before any line is sent
                 listed = await self._agents.everything(home)
-                self._arrived[home.id] = {(it.cluster, it.task, it.container) for it in listed}
-            if (cluster, kept.task, kept.container) in self._arrived[home.id]:
+                self._arrived[home.id] = set(map(_copy_name, listed))
+            if _copy_name(moved) in self._arrived[home.id]:
                 return
+            read = partial(self._read_log, kept)
             if not kept.job or kept.group:
-                await self._copy(moved, partial(self._read_log, kept), home, PAGES_PATH)
+                await self._copy(moved, read, home, PAGES_PATH)
             elif parcel := await _from_source(self._agents.parcel(self._source, kept)):
+                if self._is_cut(parcel):  # first, because a parcel that has arrived ends the move
+                    await self._copy(replace(moved, job=""), read, home, PAGES_PATH)
                 await self._agents.deliver(home, moved, parcel)
 
         views = receivers(self._api.live.state, self._api.teams.names(), cluster, kept.task)
         await self._send(_kind_of(kept), views, send)
+
+    def _is_cut(self, parcel: bytes) -> bool:
+        try:
+            return Parcel.unpack(parcel).is_cut
+        except ValueError as error:
+            raise _SourceFailed(f"container instance {self._source.id} sent no log: {error}") from None
 
     async def _read_log(self, kept: Kept, wanted: Wanted) -> Lines | None:
         source = self._source
@@ -295,5 +324,7 @@ class _Attempt:
 async def _from_source[T](request: Awaitable[T]) -> T:
     try:
         return await request
+    except AgentTooOld as error:
+        raise _SourceTooOld(str(error)) from None
     except LogsAway as away:
         raise _SourceFailed(str(away)) from None

@@ -20,7 +20,15 @@ from agent.logs.lines import Line, Wanted
 from agent.logs.pushed import Draining, Push
 from agent.logs.room import Allowance
 from agent.logs.rules import read_rules
-from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PARTS_PATH, PUSHED_PATH, STREAMS_PATH, answering
+from agent.logs.serve import (
+    COUNTS_PATH,
+    MOVED_PATH,
+    PAGES_PATH,
+    PARTS_PATH,
+    PUSHED_PATH,
+    STREAMS_PATH,
+    answering,
+)
 from api.auth.policy.principals import Attached, User, user_key
 from api.logs import mover
 from api.logs.agents import LogAgents
@@ -183,6 +191,80 @@ async def test_a_jobs_log_keeps_its_team_and_lasts_as_long_as_the_job(tmp_path):
         assert [line.data for line in page.lines] == [b"result"]
 
 
+def write_without_group(machine, *texts, job=""):
+    """Such a log is listed only while its task is on the machine."""
+    write(machine, *texts, group="")
+    machine.keeper.everything = lambda: [replace(KEPT, cluster="", group="", name="", job=job)]
+
+
+def failing(path, status):
+    async def respond(request):
+        return text("busy", status) if request.path == path else None
+
+    return respond
+
+
+async def test_a_jobs_long_log_moves_whole_again_and_again_or_keeps_its_machine(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        job = Job(name="j", steps=(Step(name="s", run=QueuedRun(task_definition="f:1", count=1)),))
+        await logs.here.journal.put(keys.job("default", "j"), job.pack())
+        leaving, older = await agent(logs, "a", of_pool=True), await agent(logs, "older")
+        texts = [random.Random(number).randbytes(100_000).hex() for number in range(16)]
+        write_without_group(leaving, *texts, job="j")
+        intercept(older, failing(PAGES_PATH, HTTPStatus.NOT_FOUND))
+        assert (
+            await move(logs, leaving)
+            == "held: the agent of container instance older is of an earlier release"
+        )
+        await set_status(logs, older, InstanceStatus.INACTIVE)
+        for name in "bc":
+            staying = await agent(logs, name, of_pool=True)
+            staying.handover = replace(staying.handover, of_jobs=job_logs(tmp_path / name, 4 << 20))
+            intercept(staying, failing(MOVED_PATH, HTTPStatus.SERVICE_UNAVAILABLE))
+            with pytest.raises(LogsAway, match="busy"):
+                await move(logs, leaving)
+            intercept(staying, AsyncMock(return_value=None))
+            assert await move(logs, leaving) == ""
+            await set_status(logs, leaving, InstanceStatus.INACTIVE)
+            assert staying.handover.of_jobs.jobs("default") == ["j"]
+            leaving = staying
+        state, read, after = await logs.call.app.api.live.latest(), [], 0
+        task = TaskView(cluster="default", instance="a", id="t")
+        async with LogReader(teams=set) as reader:
+            while (page := await reader.read(state, task, "main", Wanted(after=after))).lines:
+                read, after = read + [line.data.decode() for line in page.lines], page.next
+        assert read == texts
+
+
+@pytest.mark.parametrize("why", ["is connected", "earlier release", "busy"])
+async def test_a_log_without_a_group_or_job_keeps_no_machine(tmp_path, why):
+    async with with_stream(tmp_path) as logs:
+        leaving, other = await agent(logs, "a", of_pool=True), await agent(logs, "b")
+        write_without_group(leaving, "line")
+        status = HTTPStatus.SERVICE_UNAVAILABLE if why == "busy" else HTTPStatus.NOT_FOUND
+        intercept(other, failing(PAGES_PATH, status))
+        if why == "is connected":
+            await logs.here.journal.delete(keys.alive("default", "b"))
+        loss = await move(logs, leaving)
+        assert why in loss and not loss.startswith("held")
+
+
+async def test_a_machine_that_is_too_old_to_give_its_pushed_events_says_so(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        leaving, respond = await agent(logs, "a"), Intake.respond
+        await logs.put(1)
+        await agent(logs, "b")
+
+        async def without_parts(intake, request):
+            return await failing(PARTS_PATH, HTTPStatus.NOT_FOUND)(request) or await respond(intake, request)
+
+        with patch.object(Intake, "respond", without_parts):
+            assert (
+                await move(logs, leaving)
+                == "held: the agent of container instance a is of an earlier release"
+            )
+
+
 async def test_what_cannot_be_moved_keeps_its_machine(tmp_path):
     async with with_stream(tmp_path) as logs:
         leaving = await agent(logs, "a", "own", of_pool=True)
@@ -191,8 +273,10 @@ async def test_what_cannot_be_moved_keeps_its_machine(tmp_path):
         await agent(logs, "stranger", "web")
         assert await move(logs, leaving) == "held: no machine stays that may keep them"
         (await agent(logs, "older", "own")).is_upgraded = False
-        with pytest.raises(LogsAway, match="older is of an earlier release"):
+        assert (
             await move(logs, leaving)
+            == "held: the agent of container instance older is of an earlier release"
+        )
         fixed = await agent(logs, "c")
         assert await move(logs, leaving) == ""
         assert {kept.task for kept in fixed.keeper.everything()} == {"t", "u"}
@@ -453,8 +537,7 @@ async def test_a_receiver_refuses_what_it_would_delete_at_once(tmp_path):
         assert [kept.task for kept in brief.keeper.everything()] == ["t"]
         await agent(logs, "away")
         await logs.here.journal.delete(keys.alive("default", "away"))
-        with pytest.raises(LogsAway, match="no machine is connected"):
-            await move(logs, leaving)
+        assert await move(logs, leaving) == "held: no machine is connected that may keep them"
         other = await agent(logs, "c")
         write(leaving, "has none either", group="h", task="w")
         methods = []
