@@ -14,6 +14,7 @@ import trio
 
 from agent.backups import room
 from agent.backups.restic import Origin
+from agent.backups.samples import Samples
 from agent.backups.staging import Filling, Staging, filling_of, name_of, old_data_of
 from agent.backups.work import INTERRUPTED, Work, through_outages
 from agent.host.folder import volume_directory
@@ -34,6 +35,8 @@ from cluster.update import Table
 from journal.model.witness import is_same_history
 from journal.util.files import is_symlink
 
+NAMES_SHOWN = 5
+
 
 class Restore(Work):
     async def do(self) -> None:
@@ -53,7 +56,10 @@ class Restore(Work):
             await Staging(self._keeper, self._old_data).remove()
         except VolumeError as error:
             remains = volume_directory(self._keeper.folder, self._old_data).parent
-            self._order.note(warning=f"some of its old data is left in {remains}: {error}")
+            self._warn(f"some of its old data is left in {remains}: {error}")
+
+    def _warn(self, warning: str) -> None:
+        self._order.note(warning="; ".join(filter(None, (self._order.report.warning, warning))))
 
     @property
     def _old_data(self) -> str:
@@ -72,11 +78,17 @@ class Restore(Work):
         filling = Filling(snapshot.id, self._origin(origins, snapshot, present))
         if snapshot.is_dump:
             await self._load(read)
-        elif name := await (self._stage(snapshot, filling, present) if present else self._staged(snapshot)):
+            return
+        samples = Samples()
+        if name := await (
+            self._stage(snapshot, samples, filling, present) if present else self._staged(snapshot)
+        ):
             async with self._replacing(present):
                 await self._fill_from_staging(filling._replace(staging=name))
         else:
-            await piped(read, partial(self._fill_from_repository, present, filling))
+            await piped(partial(samples.collect, read), partial(self._fill_from_repository, present, filling))
+        if names := ", ".join(map(ascii, samples.unportable()[:NAMES_SHOWN])):
+            self._warn(f"unless the file system is of the kind that was backed up, it lacks {names}")
 
     def _origin(self, origins: dict[Snapshot, Origin], snapshot: Snapshot, present: Found | None) -> Origin:
         origin = next((origin for each, origin in origins.items() if each.id == snapshot.id), None)
@@ -98,24 +110,27 @@ class Restore(Work):
             return
         raise VolumeError(f"the load command did not end within {self._plan.time_limit_s} s (--time-limit)")
 
-    async def _stage(self, snapshot: Snapshot, filling: Filling, present: Found) -> str:
+    async def _stage(self, snapshot: Snapshot, samples: Samples, filling: Filling, present: Found) -> str:
         """Unpack the snapshot beside the present data, and return the staging volume's name.
 
-        If that has no room, only verify the snapshot, and return "".
+        If that has no room, only verify the snapshot and that its metadata can be stored, and return "".
         """
         if self._runtime == DOCKER and (holders := await self._site.outside_holders(self._name)):
             raise VolumeError(
                 f"it is in use by container {holders[0]}, and Docker cannot replace it until that is"
                 f" removed: `docker rm {' '.join(holders)}`"
             )
-        read, name = partial(self._restic.read, snapshot), name_of(self._order.report_key)
+        read = partial(samples.collect, partial(self._restic.read, snapshot))
+        name = name_of(self._order.report_key)
         # Where files are compressed, only unpacking shows what they take.
         known_bytes = 0 if await room.compresses(present.directory) else snapshot.size or 0
         if await Staging(self._keeper, name).unpack(read, known_bytes, filling.origin.runtime, present):
             return name
         needed_bytes = await room.needed_bytes(read, present.directory)
         await room.require_room_in_place(present.directory, self._export_present, needed_bytes)
-        self._order.note(warning="the disk had no room for two copies, so the old data was deleted first")
+        if samples:
+            await Staging(self._keeper, name).probe(samples.export, filling.origin.runtime)
+        self._warn("the disk had no room for two copies, so the old data was deleted first")
         return ""
 
     async def _staged(self, snapshot: Snapshot) -> str:

@@ -77,6 +77,13 @@ class Staging:
         await self.remove()
         return False
 
+    async def probe(self, read: Export, runtime: str) -> None:
+        """Raise ``VolumeError`` unless a new volume can store a small archive."""
+        try:
+            await self._fill(read, runtime)
+        finally:
+            await self.remove()
+
     async def _fill(self, read: Export, runtime: str) -> None:
         await self._keeper.mark(self._name)
         await self._keeper.store.create(self._name, DockerVolume(), runtime)

@@ -94,6 +94,16 @@ async def require_whole(receive: Receive) -> int:
     return await _in_thread(run)
 
 
+async def visit(look: Callable[[tarfile.TarInfo], None], receive: Receive) -> None:
+    """Call ``look`` with each entry of a stream and its PAX records, in a thread."""
+
+    def run() -> None:
+        for member in TarReader(Reader(receive), keeps_records=True):
+            look(member)
+
+    await _in_thread(run)
+
+
 async def verified(export: Export, send: Send) -> None:
     """Pass a stream on; raise ``Damaged`` unless it was all of one archive."""
 

@@ -21,6 +21,9 @@ _MACHINE_LABELS = (
     "security.evm",
 )
 """Each machine's policy assigns its own. Another machine's could grant access, or deny it."""
+_NOT_CARRIED = (*_MACHINE_LABELS, "trusted.SGI_")
+"""The latter is how XFS stores ACLs, which it lists under their usual names too."""
+_PORTABLE = ("user.", "trusted.", "security.", *ACLS)
 _ESCAPED = re.compile("[%=\udc80-\udcff]")
 
 Attributes = Mapping[str, bytes]
@@ -34,19 +37,22 @@ def read(path: str) -> Attributes:
         if error.errno != errno.ENOTSUP:
             raise
         return {}
-    carried = sorted(name for name in names if not name.startswith(_MACHINE_LABELS))
+    carried = sorted(name for name in names if not name.startswith(_NOT_CARRIED))
     return {name: os.getxattr(path, name, follow_symlinks=False) for name in carried}
 
 
 def write(path: str, attributes: Attributes, shown: str) -> None:
     """Set attributes, after the file's owner and content: changing those removes its capabilities.
 
-    Raises ``OSError``, which names the file as ``shown``.
+    Those of another kind of file system are left out, or a backup would need that kind for ever. A move's
+    checksum still misses them. Raises ``OSError``, which names the file as ``shown``.
     """
     for name in sorted(attributes, key=lambda name: name in ACLS):  # an ACL may take away the right to write
         try:
             os.setxattr(path, name, attributes[name], follow_symlinks=False)
         except OSError as error:
+            if error.errno == errno.ENOTSUP and not is_portable(name):
+                continue
             needs = (
                 "an agent that runs as root" if error.errno == errno.EPERM else "a file system that stores it"
             )
@@ -59,6 +65,11 @@ def remove_acls(directory: str) -> None:
     """Remove the ACLs that a new directory has inherited, and would pass on to every file."""
     for name in read(directory).keys() & ACLS:
         os.removexattr(directory, name)
+
+
+def is_portable(name: str) -> bool:
+    """Say whether an attribute is not of one kind of file system, as ``system.nfs4_acl`` is."""
+    return name.startswith(_PORTABLE)
 
 
 def is_privileged(name: str) -> bool:
@@ -82,5 +93,5 @@ def from_records(records: Mapping[str, str]) -> Attributes:
         unquote(key.removeprefix(PREFIX), errors="surrogateescape"): value.encode("utf-8", "surrogateescape")
         for key, value in records.items()
         if key.startswith(PREFIX)
-        if not unquote(key.removeprefix(PREFIX)).startswith(_MACHINE_LABELS)
+        if not unquote(key.removeprefix(PREFIX)).startswith(_NOT_CARRIED)
     }

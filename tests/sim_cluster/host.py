@@ -99,6 +99,10 @@ async def _require_whole(receive):
     return len(archive)
 
 
+async def _visit(_look, _receive):
+    """The same goes for this. The simulated files have no attributes."""
+
+
 async def _build_kit():
     return ["python"], b""
 
@@ -134,6 +138,7 @@ def hide_host(patch, seed):
         "agent.volumes.engine.mount_points": list,
         "agent.volumes.engine.id_at": lambda own_id, *_: own_id,
         "agent.volumes.archive.require_whole": _require_whole,
+        "agent.volumes.archive.visit": _visit,
         "agent.volumes.helper._build_kit": _build_kit,
         "agent.volumes.helper._run_in": _run_helper,
         "agent.backups.room._disk_usage": lambda _directory: HOST.get().room_to_restore(),

@@ -83,6 +83,14 @@ async def test_an_attribute_that_cannot_be_set_fails_the_copy(old, monkeypatch, 
         await copy(old)
 
 
+async def test_the_second_names_that_xfs_has_for_acls_do_not_count(old, monkeypatch):
+    before = await checksum(old)
+    monkeypatch.setattr(os, "listxattr", Mock(return_value=["trusted.SGI_ACL_FILE"]))
+    monkeypatch.setattr(os, "getxattr", Mock(return_value=b"acl"))
+    assert await checksum(old) == before
+    assert not attributes.from_records(attributes.to_records({"trusted.SGI_ACL_DEFAULT": b"acl"}))
+
+
 async def test_a_set_id_program_is_not_given_to_another_owner(old, monkeypatch):
     for call in ("chown", "lchown"):
         monkeypatch.setattr(os, call, Mock(side_effect=OSError(errno.EPERM, "not permitted")))
