@@ -73,9 +73,10 @@ _MOUNT_OPTIONS = """volumes(
 
 
 async def _latest(call: Call) -> Mapping[str, Any]:
-    """Deployment tools register a copy of the latest revision, with another image."""
-    at = call.state.definition(call.get("family", ""))
-    return present.definition(call, at.record) if at else {}
+    """Deployment tools register a copy of the latest revision, with another image. Terraform deregisters
+    that one first."""
+    revisions = call.state.revisions(call.get("family", ""))
+    return present.definition(call, revisions[-1].record) if revisions else {}
 
 
 @acts_on(

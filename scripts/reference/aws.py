@@ -53,7 +53,8 @@ $ synod unenforced accept kms vpc-isolation
 list), which `synod apply` prints. `synod unenforced refuse` undoes the acceptance.
 
 A resource that has such a setting already keeps it, and can be updated in other respects. So can a family of
-definitions whose latest revision has it. Values that ask for nothing need no acceptance: false, empty,
+definitions whose latest revision has it, even a deregistered one.
+Values that ask for nothing need no acceptance: false, empty,
 `DISABLED`, AWS's default keys such as `alias/aws/ssm`, and the instance types `optimal` and `default_x86_64`.
 
 | name | asked for by | why, and what to do instead |

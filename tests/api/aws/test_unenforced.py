@@ -244,6 +244,17 @@ async def test_a_resource_keeps_only_the_value_that_it_has(tmp_path, autojump_cl
         assert re.fullmatch(r"service default/web: .* accept unknown-security-groups`", sentence)
 
 
+async def test_a_family_keeps_the_value_of_a_revision_that_was_deregistered_first(tmp_path, autojump_clock):
+    register = "ecs:RegisterTaskDefinition", {**DEFINITION, "volumes": efs("ENABLED")}
+    async with world(tmp_path) as here, api_process(here) as app:
+        await prepare(app)
+        await accept(here, "mount-security")
+        await make(app, *register)
+        await app.api.journal.offer(Offer((Delete(Kind.ACCEPTANCE.key("mount-security")),)))
+        await make(app, "ecs:DeregisterTaskDefinition", {"taskDefinition": "f:2"})
+        assert (await make(app, *register))["taskDefinition"]["revision"] == 3
+
+
 async def test_a_listener_takes_no_policy_whose_ciphers_would_not_hold(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
         await prepare(app)
