@@ -13,6 +13,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.control.presence import AgentError
 from agent.decide.blocks import has_room
+from agent.decide.ignored_images import KEPT
 from agent.decide.model import LocalTask
 from agent.decide.reserve import UNBOUNDED, Bounds, offered
 from agent.docker import DockerRuntime
@@ -174,6 +175,7 @@ class _Opener:
             network=network,
             link=self.link,
             is_confined=options.confine,
+            ignores_fields=self.folder.identity.ignores_images == KEPT,
         )
         able = process_capabilities(has_limits=cgroups is not None, has_network=network is not None)
         known = {

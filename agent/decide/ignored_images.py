@@ -12,8 +12,9 @@ from cluster.containers.runtimes import PROCESS
 
 ASKED, KEPT = "asked", "kept"
 UNSAFE = (
-    "it ignores images and runs their commands on its own machine, as earlier releases did; start it with"
-    " --no-ignore-images (`synod up` has that option too), or install Docker and run `synod machine upgrade`"
+    "it ignores images and runs their commands on its own machine, as earlier releases did, even without"
+    " protections such as disableNetworking; start it with --no-ignore-images (`synod up` has that option"
+    " too), or install Docker and run `synod machine upgrade`"
 )
 
 

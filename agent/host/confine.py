@@ -134,7 +134,8 @@ def unconfined_specs(task: Path) -> Iterator[dict[str, Any]]:
     for file in (*task.glob("[!.]*/spec.json"), *task.glob("[!.]*/restart.*/spec.json")):
         spec, process = read_json(file) or {}, read_json(file.with_name("process.json"))
         is_left = is_alive(process) if process else not exists(file.with_name("exit.json"))
-        if is_left and spec.get("user") and spec["user"][0] != 0 and not spec.get("noNewPrivileges"):
+        is_confined = spec.get("isConfined", spec.get("noNewPrivileges"))  # earlier agents wrote only that
+        if is_left and spec.get("user") and spec["user"][0] != 0 and not is_confined:
             yield spec
 
 

@@ -78,8 +78,12 @@ class ProcessRuntime(Linked):
         is_confined: bool = False,
         link: Link = STANDALONE,
         bounds: Bounds = UNBOUNDED,
+        ignores_fields: bool = False,
     ) -> None:
-        """``network``: for tasks that have one of their own; None: they are in this machine's."""
+        """``network``: for tasks that have one of their own; None: they are in this machine's.
+
+        ``ignores_fields``: those that a process cannot obey, as earlier releases did.
+        """
         self._folder = folder.resolve()
         self._environment = dict(environment or {})
         self._logs = logs or LogLimits()
@@ -87,6 +91,7 @@ class ProcessRuntime(Linked):
         self._file_systems = dict(file_systems or {})
         self._network = network
         self._is_confined = is_confined
+        self._ignores_fields = ignores_fields
         super().__init__(link)
         self._joining: dict[str, trio.Lock] = {}
         """By task: containers enter its network one after the other, since the first one makes it."""
@@ -335,6 +340,7 @@ class ProcessRuntime(Linked):
             account=account,
             address=self.address,
             is_confined=is_confined,
+            ignores_fields=self._ignores_fields or bool(first),  # an earlier agent may have begun it
         )
         return {**spec, "oomScoreAdj": self._bounds.oom_score_adj(local, container)}
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.decide.model import LocalTask
+from agent.decide.process_fields import forbids_new_privileges, unmet_fields
 from agent.decide.volumes import Unfit, mounts_of, shared_folder, volume_of
 from agent.host import job_directories, temporary
 from agent.host.acls import close_except_to, has_users
@@ -32,6 +33,7 @@ from agent.process.names import resolver_files
 from agent.process.passwd import account_files, name_of, needs_name
 from agent.sandbox.process import for_guard, guarded
 from agent.supervisor import SPOOL
+from cluster.containers.runtimes import CONTAINER, RUNTIME_LABEL
 from cluster.records import ContainerDefinition, NetworkBinding, NetworkMode, Protocol, Volume
 from cluster.records.logs import group_of
 from cluster.records.pins import pinned_volumes
@@ -84,15 +86,20 @@ def make_spec(
     account: int | None = None,
     is_confined: bool = True,
     address: str = "",
+    ignores_fields: bool = False,
 ) -> dict[str, Any]:
     """Return what a supervisor needs to know. ``base``: the container's folder. ``has_network``: its task has
     one of its own. ``account``: if the agent's directory is closed, its family's group; and if the task
-    ``is_confined``, its user too. Raises ``Unfit``."""
+    ``is_confined``, its user too. ``ignores_fields``: it starts even with ``unmet_fields``.
+    Raises ``Unfit``."""
     is_sandbox = local.definition.sandbox is not None
     check_fit(container, is_sandbox=is_sandbox)
     account = None if is_sandbox else account  # it has a user of its own
     is_confined &= account is not None
     user = resolve_user(container.user) if account is None else _user_in(container.user, account, is_confined)
+    if not ignores_fields:
+        is_root = (user[0] if user else os.geteuid()) == 0
+        _check_fields(local, container, is_root=is_root, is_confined=is_confined)
     unnamed = user if is_confined and user and needs_name(user[0]) else None
     if is_confined:
         name = name_of(unnamed[0]) if unnamed else container.user.partition(":")[0] or str(account)
@@ -138,7 +145,8 @@ def make_spec(
         "logBytesMax": limits.bytes_max,
         "logFilesMax": limits.files_max,
         "user": user,
-        "noNewPrivileges": is_confined,
+        "isConfined": is_confined,
+        "noNewPrivileges": is_confined or forbids_new_privileges(container),
         "limits": rlimits(container),
         "cgroups": list(group.procs) if group else [],
         "memoryEvents": group.events if group else None,
@@ -180,6 +188,18 @@ def check_fit(container: ContainerDefinition, *, is_sandbox: bool = False) -> No
         raise Unfit(f"the definition has no command{why}")
     if container.readonly_root_filesystem and not is_sandbox:
         raise Unfit("a process has no read-only root; run it on an agent with --runtime docker")
+
+
+def _check_fields(
+    local: LocalTask, container: ContainerDefinition, *, is_root: bool, is_confined: bool
+) -> None:
+    if fields := ", ".join(
+        unmet_fields(local.definition, container, is_root=is_root, is_confined=is_confined)
+    ):
+        raise Unfit(
+            f"a process cannot obey {fields}; remove that, or run it in Docker: give it an image and the"
+            f" docker label {RUNTIME_LABEL}={CONTAINER}"
+        )
 
 
 def check_probed_port(local: LocalTask, container: ContainerDefinition) -> None:
