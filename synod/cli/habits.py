@@ -60,6 +60,8 @@ def hint_for(error: click.UsageError) -> str:
     match error:
         case click.NoSuchOption(option_name="--cpus" | "--limit-cpu" | "--reserve-cpu") if reserves:
             return _CPU
+        case click.NoSuchOption(option_name=name) if "arguments" in names and (hint := _for_sbatch(name)):
+            return hint
         case click.NoSuchOption():
             own = "If it is an option of COMMAND, put -- before COMMAND." if "command" in names else ""
             own = own or (
@@ -71,3 +73,14 @@ def hint_for(error: click.UsageError) -> str:
         case click.BadParameter(param=click.Parameter(name="cpu")) if reserves:
             return _CPU
     return next((hint for name, hint in hints.items() if f"No such command {name!r}" in error.message), "")
+
+
+def _for_sbatch(option: str) -> str:
+    """Return what replaces an option of sbatch on the command line; empty for any other option."""
+    from synod.jobs.slurm import replacement_of
+
+    if not (replacement := replacement_of(option)):
+        return ""
+    if option.startswith("--"):
+        return f"{replacement}. After --, it would only be an argument of the script."
+    return f"{replacement}. Only if it is the script's own option, put -- before FILE."

@@ -70,7 +70,7 @@ def read_job(
             slurm.apply(directives, fields, directory, given.directory)
             place = partial(_place, source, lines)
             submission = _of_script(script, fields, given, stem, directory, place, source, directives)
-            for note in surprises(script, fields, directory, given.directory, given.variables):
+            for note in surprises(script, fields, directory, given.variables):
                 warn(f"{source}: {note}")
             return submission
     if given.arguments:
@@ -96,19 +96,19 @@ def _of_script(
     source: str,
     directives: slurm.Directives,
 ) -> Submission:
-    _apply(given, [fields])
-    slurm.multiply_memory(fields)
     wanted, patterns = _files(fields, place)
     if wanted is not None:
         fields.set("files", wanted, fields.place("files"))
+    is_of_slurm = sbatch.has_directives(script.text) or srun.is_called(script)
+    if is_of_slurm:
+        slurm.start_at_caller(fields, directory, given.directory, has_files=bool(wanted))
+    _apply(given, [fields])
+    slurm.multiply_memory(fields)
     submission = replace(_submission(fields, given, stem, []), patterns=patterns)
     script = replace(script, arguments=tuple(definition.arguments([*given.arguments], "arguments")))
-    if sbatch.has_directives(script.text) or srun.is_called(script):
-        start = posixpath.normpath(
-            posixpath.join(directory, fields.get("working_directory", values.string, ""))
-        )
-        submitted_in = start if start == given.directory else directory
-        exports = slurm.exports(fields, submission.name, submitted_in, directives.tasks)
+    if is_of_slurm:
+        submitted_in = slurm.submit_directory(fields, directory, given.directory)
+        exports = slurm.exports(fields, submission.name, directory, submitted_in, directives.tasks)
         script = slurm.with_commands(replace(script, prelude=exports), fields, directives.streams)
     only = step.read_step("main", fields, (), directory, script)
     return replace(

@@ -68,6 +68,13 @@ _REFUSED = {
         "remove it",
     ),
 }
+_ON_COMMAND_LINE = {
+    "--dependency": "--after JOB",
+    "--job-name": "--name",
+    "--mem": "--memory",
+    "--export": "--env",
+}
+"""The options of ``synod job run`` that do the same."""
 _FOREIGN = re.compile(r"#(?:PBS|BSUB|\$)(?=\s+-)")
 
 
@@ -78,6 +85,21 @@ class Option(NamedTuple):
 
 def has_directives(text: str) -> bool:
     return re.search(r"^[ \t]*#SBATCH\s", text, re.MULTILINE) is not None
+
+
+def replacement_of(option: str, obeyed: Collection[str]) -> str:
+    """Return what to write in place of an option on sbatch's command line; "" if it has no such option."""
+    name = _SHORT.get(option, option)
+    if name in obeyed:
+        own = f"use {_ON_COMMAND_LINE[name]}, or " if name in _ON_COMMAND_LINE else ""
+        advice = f"{own}add a line #SBATCH {name}=… to the script"
+    elif name in _REPLACED:
+        advice = "add a line #SYNOD " + " or ".join(f"{key}=" for key in _REPLACED[name])
+    elif name in (*_HARMLESS, *_HARMLESS_FLAGS):
+        advice = "use --id" if name == "--parsable" else "leave it out"
+    else:
+        advice = _REFUSED.get(name, "")
+    return advice and f"For sbatch's {name}: {advice}"
 
 
 def read_options(

@@ -16,7 +16,7 @@ from cluster.kinds import NAME
 from cluster.records.jobs import Awaited, Dependency
 from cluster.syntax import numbers
 from cluster.syntax.index_sets import COUNT_MAX
-from synod.jobs import definition, srun, step, values
+from synod.jobs import definition, sbatch, srun, step, values
 from synod.jobs.launch import Script
 from synod.jobs.sbatch import Option, read_options
 from synod.jobs.srun import Streams
@@ -235,6 +235,36 @@ def apply(directives: Directives, task: Fields, directory: str, caller: str) -> 
         task.set("environment", {**directives.environment, **own}, "--export")
 
 
+def replacement_of(option: str) -> str:
+    """Return what to write in place of an option on sbatch's command line; "" if it has no such option."""
+    return sbatch.replacement_of(option, _READERS)
+
+
+def start_at_caller(task: Fields, directory: str, caller: str, *, has_files: bool) -> None:
+    """Start a script where it is submitted, as Slurm does, unless it names a place. Raises ``Unfit``."""
+    if caller in ("", directory) or "working_directory" in task:
+        return
+    path = posixpath.relpath(caller, directory)
+    if has_files and _leads_out(path):
+        raise Unfit(
+            f"{task.place('files')}: Slurm would start the script in {caller}, but its files are those in"
+            f" {directory}: submit it from there, or add a line #SYNOD working_directory=."
+        )
+    if has_files or definition.starts_beside_file(task):
+        task.set("working_directory", path, task.where)
+
+
+def submit_directory(task: Fields, directory: str, caller: str) -> str:
+    """Return the caller's directory, unless the script starts elsewhere for a reason that Slurm lacks."""
+    start = posixpath.normpath(posixpath.join(directory, task.get("working_directory", values.string, "")))
+    is_by_chdir = task.place("working_directory") == "--chdir" and not definition.has_own_root(task)
+    return caller if caller and (start == caller or is_by_chdir) else directory
+
+
+def _leads_out(path: str) -> bool:
+    return path.partition("/")[0] == ".."
+
+
 def multiply_memory(task: Fields) -> None:
     """Apply ``--mem-per-cpu``, once it is known how many cores a task gets. Raises ``Unfit``."""
     if task.place("memory") == "--mem-per-cpu":
@@ -245,7 +275,7 @@ def _cores(task: Fields) -> int:
     return -(-task.get("cpu", values.cpu, CPU_UNITS_A_CORE) // CPU_UNITS_A_CORE)
 
 
-def exports(task: Fields, name: str, directory: str, tasks: int | None) -> str:
+def exports(task: Fields, name: str, directory: str, submitted_in: str, tasks: int | None) -> str:
     """Return shell commands that set Slurm's variables. ``tasks``: of ``Directives``. Raises ``Unfit``."""
     cores = _cores(task)
     known = {
@@ -276,7 +306,11 @@ def exports(task: Fields, name: str, directory: str, tasks: int | None) -> str:
         known |= {"ARRAY_TASK_MIN": least, "ARRAY_TASK_MAX": most, "ARRAY_TASK_STEP": parts[0].step}
     words = [f"SLURM_{key}={shlex.quote(str(value))}" for key, value in known.items()]
     words += [f'SLURM_{key}="{value}"' for key, value in late.items()]
-    words.append('SLURM_SUBMIT_DIR="${SYNOD_FILES:-$SLURM_SUBMIT_DIR}"')
+    if _leads_out(path := posixpath.relpath(submitted_in, directory)):
+        words.append(f"SLURM_SUBMIT_DIR={shlex.quote(submitted_in)}")
+    else:
+        below = "" if path == "." else shlex.quote(f"/{path}")
+        words.append('SLURM_SUBMIT_DIR="${SYNOD_FILES:-$SLURM_SUBMIT_DIR}"' + below)
     return f"SLURM_SUBMIT_DIR={shlex.quote(directory)}; export {' '.join(words)}; "
 
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import posixpath
 import re
 from collections.abc import Collection, Iterator
 
 from cluster.batch.submission import Submission
-from synod.jobs import definition, sbatch
+from synod.jobs import definition
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields
 
@@ -23,10 +22,8 @@ _PROVIDED = re.compile(
 )
 
 
-def surprises(
-    script: Script, task: Fields, directory: str, caller: str, variables: Collection[str]
-) -> Iterator[str]:
-    """``caller`` and ``variables``: the working directory and the environment of whoever submits it."""
+def surprises(script: Script, task: Fields, directory: str, variables: Collection[str]) -> Iterator[str]:
+    """``variables``: the environment of whoever submits it."""
     code = re.sub(r"(?m)^[ \t]*+#.*", "", script.text)
     if _ABOVE.search(code) and definition.starts_beside_file(task):
         yield f"it uses a path above its directory, but only what is in {directory} is sent to other machines"
@@ -36,12 +33,6 @@ def surprises(
         names = ", ".join([*lacking[:NAMES_SHOWN], *["…"][: len(lacking) > NAMES_SHOWN]])
         option = f'-e {lacking[0]}="${lacking[0]}"'
         yield f"it reads {names}, but a job does not inherit your environment: pass {option}"
-    is_elsewhere = caller not in ("", directory) and "working_directory" not in task
-    if is_elsewhere and sbatch.has_directives(script.text) and definition.starts_beside_file(task):
-        yield (
-            f"it starts in {directory}, but in Slurm it would start here: for that, add "
-            f"#SYNOD working_directory={posixpath.relpath(caller, directory)}"
-        )
 
 
 def single_values(submission: Submission) -> Iterator[str]:

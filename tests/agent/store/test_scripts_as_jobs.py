@@ -221,6 +221,7 @@ def test_a_job_that_loses_what_it_wrote_has_failed_and_says_so(project, synod, c
 
 @pytest.mark.parametrize("keys", [f"image={IMAGE}", long(f"image={IMAGE} files"), long("sandbox"), "files"])
 def test_a_slurm_script_has_srun_and_keeps_its_output_file(project, synod, keys):
+    keys = keys.replace("files", "files working_directory=.")  # it is submitted from another directory
     (script := project / "job.sh").write_text(f"#SYNOD {keys}\n#SBATCH -o logs/%x.out\nsrun -n1 echo ran")
     assert (ended := synod("job", "run", str(script), "--wait")).code == 0, ended
     assert (

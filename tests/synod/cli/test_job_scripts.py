@@ -4,9 +4,12 @@ import random
 import re
 import subprocess
 
+import click
 import pytest
 
 from api.files.json_text import InputInvalid
+from synod.cli.habits import hint_for
+from synod.cli.job import run_job
 from synod.jobs.file import Given, read_job
 from tests.harness.sets import in_ci
 
@@ -96,7 +99,7 @@ def test_slurms_amounts(options, cores, mib, gpus, variables, tmp_path):
     ("text", "warning"),
     [
         (" #SBATCH -t 1", "a.sh:1: #SBATCH is ignored if it is indented"),
-        ("#SBATCH -t 1", "but in Slurm it would start here: for that, add #SYNOD working_directory=.."),
+        ("#SBATCH -t 1", ""),
         ("#SBATCH -t 1\n#SYNOD working_directory=..", ""),
         (
             "TOKEN=${TOKEN:-x}",
@@ -118,6 +121,42 @@ def test_a_script_that_would_differ_from_its_callers_run_gets_a_warning(text, wa
 def test_a_script_that_starts_where_it_was_submitted_has_that_as_its_submit_directory(tmp_path):
     [only] = read("#SBATCH -t 1\n#SYNOD working_directory=..\necho $SLURM_SUBMIT_DIR", directory="/").steps
     assert output(only, tmp_path, SYNOD_JOB="j-1") == "/\n"
+
+
+@pytest.mark.parametrize(
+    ("caller", "line", "start"),
+    [
+        (".", "#SBATCH -t 1", "."),
+        ("scripts/a b", "#SBATCH -t 1", "scripts/a b"),
+        (".", "#SBATCH --chdir=scripts", "scripts"),
+    ],
+)
+def test_a_slurm_script_starts_where_slurm_would_start_it(tmp_path, caller, line, start):
+    (tmp_path / "scripts/a b").mkdir(parents=True)
+    text, given = f'{line}\necho "$PWD:$SLURM_SUBMIT_DIR"', Given(directory=str(tmp_path / caller))
+    [only] = read_job(text.encode(), "a.sh", f"{tmp_path}/scripts/a.sh", given).steps
+    assert output(only, "/", SYNOD_JOB="j-1") == f"{tmp_path / start}:{tmp_path / caller}\n"
+
+
+def test_a_slurm_script_whose_files_lack_the_callers_directory_is_refused():
+    with pytest.raises(InputInvalid, match=r"a\.sh:2: files: Slurm would start the script in /, "):
+        read("#SBATCH -t 1\n#SYNOD files", directory="/")
+    assert read("#SBATCH -t 1\n#SYNOD files working_directory=.", directory="/").steps
+
+
+@pytest.mark.parametrize(
+    ("option", "advice"),
+    [
+        ("--dependency=afterok:prep", "use --after JOB, or add a line #SBATCH --dependency="),
+        ("--time=5", "add a line #SBATCH --time="),
+        ("--partition=short", "add a line #SYNOD pool="),
+        ("--test-only", "--dry-run"),
+    ],
+)
+def test_an_option_of_sbatch_on_the_command_line_names_its_replacement(option, advice):
+    with pytest.raises(click.NoSuchOption) as raised:
+        run_job.make_context("run", ["b.sh", option])
+    assert advice in (hint := hint_for(raised.value)) and "put --" not in hint
 
 
 def test_slurms_variables_and_directory(tmp_path):
