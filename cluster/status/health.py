@@ -11,7 +11,15 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from cluster.network import targets
-from cluster.records import HealthStatus, InstanceStatus, LastStatus, RolloutState, ServiceStatus, TargetState
+from cluster.records import (
+    HealthStatus,
+    InstanceStatus,
+    LastStatus,
+    RolloutState,
+    ServiceStatus,
+    StopCode,
+    TargetState,
+)
 from cluster.records.preparations import NOT_PREPARED
 from cluster.records.services import (
     FAILED_HEALTH_CHECKS,
@@ -243,7 +251,8 @@ def _failure(
     last = last_failed(state, view)
     reason = f"{_tasks(rollout.failed_tasks)} of {view.service.task_definition} failed"
     if last is not None and last.status is not None:
-        exit_code = last.status.exit_code if last.stopping_at is None else None
+        has_exited = last.stopping_at is None and last.status.stop_code is not StopCode.TASK_FAILED_TO_START
+        exit_code = last.status.exit_code if has_exited else None
         reason += f": {_ended(last).reason}{'' if exit_code is None else f' (exit code {exit_code})'}"
         if was_unhealthy(last):
             return None if is_whole else Health(State.UNHEALTHY, reason)

@@ -205,7 +205,8 @@ def apply(
     emit(as_json, report.document | ({"failure": failure} if wait else {}))
     if failure:
         warn(printable(failure))
-    if service and not any(cause in failure for cause in (NOT_PREPARED, "CannotPullContainerError")):
+    not_in_logs = (NOT_PREPARED, "CannotPullContainerError", "CannotStartContainerError: post_start[")
+    if service and not any(cause in failure for cause in not_in_logs):
         click.echo(f"  `synod logs --service {service}` shows its output.", err=True)
     return FAILED if failure else DONE
 

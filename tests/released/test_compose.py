@@ -135,6 +135,7 @@ def test_a_cluster_without_keys_refuses_secrets(site):
     ("keys", "reason"),
     [
         ("post_start: [{command: 'false'}]", "post_start[0] failed: exit code 1"),
+        ("post_start: [{command: [sh, -c, 'echo broke >&2; exit 7']}]", "failed: exit code 7: broke"),
         ("post_start: [{command: 'true', user: absent}]", "post_start[0] failed"),
         (
             "volumes: [{type: bind, source: ./absent, target: /a, bind: {create_host_path: false}}]",
@@ -148,6 +149,8 @@ def test_a_service_that_cannot_start_as_its_file_says_is_not_up(site, keys, reas
     done = site.synod("apply", "--wait")
     site.must("project", "down")
     assert done.code == 1 and reason in done.err and not Path("absent").exists()
+    if "exit code" in reason:
+        assert "(exit code" not in done.err and "synod logs" not in done.err
 
 
 @pytest.mark.long
