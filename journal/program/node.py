@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import faulthandler
 import logging
+import os
 import random
 import signal
 import sys
@@ -25,6 +26,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import count
 from math import inf
+from pathlib import Path
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -72,7 +74,7 @@ from journal.rpc.etcd.gateway import Etcd
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.guard import Guard
 from journal.rpc.server.server import ListenFailed, Server
-from journal.security.access import Access
+from journal.security.access import IDENTITY_VARIABLE, Access
 from journal.security.audit import AUDIT_LOG_PATH, Audit
 from journal.security.credentials import CredentialsUnusable
 from journal.snapshots.origin import read_origin
@@ -142,6 +144,14 @@ def run(options: NodeOptions) -> int:
         logging.getLogger().removeHandler(forward)
 
 
+def _refusal(error: Exception, options: NodeOptions) -> str:
+    """Return why a node does not start. Its command line does not show an identity that it inherited."""
+    named = os.environ.get(IDENTITY_VARIABLE)
+    if isinstance(error, CredentialsUnusable) and named and options.identity == Path(named):
+        return f"{error}; {IDENTITY_VARIABLE} names that directory: unset it, or give the node's --identity"
+    return str(error)
+
+
 async def run_node(options: NodeOptions) -> int:
     """Run a node inside ``bridge.run_guest``; return the exit code."""
     log = logs.get_logger(node=options.node)
@@ -152,7 +162,7 @@ async def run_node(options: NodeOptions) -> int:
         options.exposure().keep_shared()
         await _run_and_wait_for_space(options, log)
     except (ValueError, DataFolderError, ListenFailed, Disowned, CredentialsUnusable) as error:
-        log.error("node.refused", reason=str(error))
+        log.error("node.refused", reason=_refusal(error, options))
         return EXIT_REFUSED
     except EntryUnreadable as error:
         log.error("node.entry_unreadable", reason=str(error), advice=UNREADABLE)
