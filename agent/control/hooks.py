@@ -18,7 +18,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.idleness import Idleness
 from agent.decide.model import ContainerState, LocalTask
-from agent.decide.post_start import Progress, failure_text, progress_in
+from agent.decide.post_start import FAILED, Progress, progress_in
 from agent.host.folder import container_folder
 from agent.sessions.command import CannotRun, Start, Wanted
 from agent.sessions.frames import Kind
@@ -38,7 +38,6 @@ START_TRIES_MAX = 10
 """A ``post_start`` command has failed if the engine refuses it this often."""
 OUTPUT_PAUSE_S = 0.01
 """After each piece of output: a command that prints without end must not keep the agent busy."""
-OUTPUT_BYTES_KEPT = 4096
 
 Where = tuple[str, str]
 
@@ -115,9 +114,8 @@ class Hooks:
             del self.post_start[gone]
         progress = progress_in(self.post_start, where, attempt)
         while progress.succeeded < len(hooks) and not progress.failure:
-            output = bytearray()
-            if why := await self._failure(where, hooks[progress.succeeded], START_TRIES_MAX, output):
-                progress = replace(progress, failure=failure_text(progress.succeeded, why, bytes(output)))
+            if why := await self._failure(where, hooks[progress.succeeded], START_TRIES_MAX):
+                progress = replace(progress, failure=f"{FAILED}[{progress.succeeded}] failed: {why}")
                 self.log.warning("container.post_start_failed", task=where[0], container=where[1], why=why)
             else:
                 progress = replace(progress, succeeded=progress.succeeded + 1)
@@ -149,14 +147,12 @@ class Hooks:
         else:
             log.info("container.drained")
 
-    async def _failure(
-        self, where: Where, hook: HookCommand, tries: int, output: bytearray | None = None
-    ) -> str:
+    async def _failure(self, where: Where, hook: HookCommand, tries: int) -> str:
         """Run a command, and return why it failed; "" if it succeeded. ``tries``: while it cannot start."""
         why = ""
         for _ in range(tries):
             try:
-                code = await self._run(where, hook, output)
+                code = await self._run(where, hook)
             except CannotRun as error:  # Docker is away, for one
                 why = str(error)
                 await trio.sleep(RETRY_S)
@@ -176,18 +172,16 @@ class Hooks:
             path.parent.mkdir(exist_ok=True)
             write_json(str(path), note)
 
-    async def _run(self, where: Where, hook: HookCommand, output: bytearray | None = None) -> int:
-        """Return the exit code, and leave the end of what it printed in ``output``. Raises ``CannotRun``."""
+    async def _run(self, where: Where, hook: HookCommand) -> int:
+        """Return the exit code. The output may hold secrets, and is dropped. Raises ``CannotRun``."""
 
-        async def keep_end(_kind: Kind, data: bytes) -> None:
-            if output is not None:
-                output[:] = (output + data)[-OUTPUT_BYTES_KEPT:]
+        async def discard(_kind: Kind, _data: bytes) -> None:
             await trio.sleep(OUTPUT_PAUSE_S)
 
         try:
             wanted = Wanted(task=where[0], container=where[1], command=hook.command, hook=hook)
             async with self.start(wanted) as command:
                 await command.hear(b"")
-                return await command.run(keep_end)
+                return await command.run(discard)
         except (OSError, ExceptionGroup) as error:  # whatever a task's command does, the agent goes on
             raise CannotRun(str(error)) from error

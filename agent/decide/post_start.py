@@ -16,7 +16,6 @@ from journal.util.lazy import dataclass
 
 FAILED = "CannotStartContainerError: post_start"
 WAITS = "waits for its post_start commands"
-OUTPUT_CHARACTERS_SHOWN = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,15 +52,6 @@ def with_post_start(states: States, pending: Mapping[str, Progress]) -> dict[str
     return {
         name: _state(state, pending[name]) if name in pending else state for name, state in states.items()
     }
-
-
-def failure_text(index: int, why: str, output: bytes) -> str:
-    """Return the reason for a command that failed, with the end of its output on one line."""
-    printable = "".join(each if each.isprintable() else " " for each in output.decode(errors="replace"))
-    end = " ".join(printable.split())
-    if len(end) > OUTPUT_CHARACTERS_SHOWN:
-        end = "…" + end[-OUTPUT_CHARACTERS_SHOWN:]
-    return f"{FAILED}[{index}] failed: {why}" + (f": {end}" if end else "")
 
 
 def failure_of(pending: Mapping[str, Progress]) -> End | None:

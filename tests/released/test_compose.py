@@ -135,7 +135,6 @@ def test_a_cluster_without_keys_refuses_secrets(site):
     ("keys", "reason"),
     [
         ("post_start: [{command: 'false'}]", "post_start[0] failed: exit code 1"),
-        ("post_start: [{command: [sh, -c, 'echo broke >&2; exit 7']}]", "failed: exit code 7: broke"),
         ("post_start: [{command: 'true', user: absent}]", "post_start[0] failed"),
         (
             "volumes: [{type: bind, source: ./absent, target: /a, bind: {create_host_path: false}}]",

@@ -254,11 +254,8 @@ class Letters:
     async def hear(self, _data: bytes) -> None:
         pass
 
-    async def run(self, say: Any) -> int:
+    async def run(self, _say: object) -> int:
         await trio.sleep(10)
-        if self.ran.endswith("x"):
-            await say(None, b"." * 10_000)
-            await say(None, b"\nit\0broke\n")
         return 3 * self.ran.endswith("x")
 
 
@@ -295,7 +292,7 @@ def test_sigterm_waits_for_pre_stop_even_during_post_start() -> None:
     ("hooks", "ran", "succeeded", "failure"),
     [
         ("abc", "abbc", 3, ""),
-        ("axc", "axx", 1, f"post_start[1] failed: exit code 3: …{'.' * 191} it broke"),
+        ("axc", "axx", 1, "post_start[1] failed: exit code 3"),
         ("anc", "a" + "n" * (5 + START_TRIES_MAX), 1, "post_start[1] failed: no such user"),
     ],
 )
