@@ -38,10 +38,10 @@ from synod.local.api import ApiView, view_api
 from synod.local.cluster import NodeView
 from synod.local.programs import ProgramView, view_programs
 from synod.local.view import votes_of, what_is_missing
-lazy from journal.program.exposure import is_public
 
 WAIT_S = 60.0
 POLL_S = 0.25
+LOOPBACK = "127.", "[::1]:", "localhost:"
 
 
 @click.command(
@@ -212,7 +212,9 @@ def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
     said = [view.said for view in views if view.said is not None]
     # Without an identity, a node on loopback serves only its owner, or reports an unsafe setting.
     exposed = [
-        node for node in said if node.tls == "allow" or (node.tls == "off" and is_public(node.endpoint))
+        node
+        for node in said
+        if node.tls == "allow" or (node.tls == "off" and not node.endpoint.startswith(LOOPBACK))
     ]
     if is_open := [str(status.node) for status in exposed]:
         yield (

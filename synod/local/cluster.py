@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING
 
 from journal.util.files import exists
 from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE
-from synod.local.images import ignores_images
 from synod.local.kinds import STOP_ORDER, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
 from synod.local.processes import (
@@ -54,6 +53,7 @@ from synod.local.state import (
     require_port,
 )
 from synod.local.view import NodeView, ballot_of, view_of, what_is_missing
+lazy from synod.local.images import ignores_images
 lazy from synod.local.tasks import containers, note_tasks, stop_tasks
 
 if TYPE_CHECKING:

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cluster.containers.confinement import AS_OWNER
-from synod.local.images import image_words
 from synod.local.kinds import kind_of
 from synod.local.state import ADD, HOST, AgentPlan, NodePlan, PoolAgentPlan, State, http_port
+lazy from synod.local.images import image_words
 
 
 def overridden(words: Sequence[str], later: Sequence[str]) -> list[str]:

@@ -20,8 +20,8 @@ from pathlib import Path
 from journal.util.files import is_dir
 from journal.util.lazy import dataclass
 from synod.local.kinds import KINDS
-from synod.local.private import close_files, replace_privately
 from synod.local.processes import ProcessRef
+lazy from synod.local.private import close_files, replace_privately
 
 FORMAT = 1
 HTTP_PORT_ABOVE = 100

@@ -85,6 +85,8 @@ class There:
 class Revocations:
     """As much of a journal as an agent's port follows."""
 
+    endpoints = ()
+
     def __init__(self) -> None:
         self._hear: Any = None
         self._records: dict[bytes, Any] = {}

@@ -35,7 +35,7 @@ ECS_FOR_TENANTS = r"""
     | (Continue|Stop)ServiceDeployment
 """
 OF_BACKUPS = "BackUpVolume|(List|Stop)Backups|WaitBackup|FindSnapshots|RestoreVolume|ListVolumes"
-ROUTES_NOT_FOR_TENANTS = rf".*/(nodes|commits|(Put|Delete)Quota|[A-Za-z]+Pools?|{OF_BACKUPS})"
+ROUTES_NOT_FOR_TENANTS = rf".*/(nodes|commits|(Put|Delete)Quota|PutUnenforced|[A-Za-z]+Pools?|{OF_BACKUPS})"
 
 
 @dataclass

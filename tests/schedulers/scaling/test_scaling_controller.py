@@ -289,6 +289,8 @@ async def test_what_the_state_says_of_a_deployment_a_full_cluster_and_a_balancer
 
 async def test_a_project_leaves_the_count_to_scaling(tmp_path, autojump_clock):
     async with site(tmp_path, schedulers=1) as it:
+        [machine] = it.shared.state.instances(CLUSTER)
+        await it.aws("admin", "PutAttributes", attributes=[{"name": "here", "targetId": machine.id}])
         project = spec("shop", member("web", count=1))
         await it.shared.command("admin", "ApplyProject", spec=project)
         await it.autoscale("admin", "shop-web", minimum=3, maximum=5)
