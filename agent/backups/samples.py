@@ -54,8 +54,8 @@ class Samples:
         members = {member.name: member for _, member in self._largest.values()}
         with tarfile.open(fileobj=(packed := io.BytesIO()), mode="w") as tar:
             for name in sorted(members):  # a directory before what is in it
-                entry = members[name].replace()
-                entry.size, entry.type = 0, tarfile.REGTYPE if entry.isreg() else entry.type
-                entry.pax_headers = attributes.to_records(attributes.from_records(entry.pax_headers))
-                tar.addfile(entry)
+                member = members[name].replace()
+                member.size, member.type = 0, tarfile.REGTYPE if member.isreg() else member.type
+                member.pax_headers = attributes.to_records(attributes.from_records(member.pax_headers))
+                tar.addfile(member)
         await send(packed.getvalue())

@@ -351,7 +351,7 @@ async def test_exit_code_255_from_an_engine_that_was_away_is_unknown(docker: Doc
                 await away.wait()
                 nursery.cancel_scope.cancel()
         await started(runtime, missed)
-        await ended(here.agent(), missed)
+        await here.api.wait((await here.found(missed))["Id"], 60)  # another agent would note its own verdict
         state = await runtime.inspect(missed.id, "main")
         assert state.exit_code is None and "lost its exit code" in str(state.reason)
         assert await here.agent().inspect(missed.id, "main") == state

@@ -166,7 +166,7 @@ ASSIGNABLE = {
     *("self._last.kept_at", "known.counted", "known.volume", "known.size"),
     *("watched.saved", "watched.due_at", "used.peak_bytes"),
     *("pax_headers", "self._file.header_left", "self._keeper.of_compose"),
-    *("member.name", "member.linkname", "member.type", "self.presence.status"),
+    *("member.name", "member.linkname", "member.type", "member.size", "self.presence.status"),
 }
 
 

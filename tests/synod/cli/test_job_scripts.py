@@ -135,7 +135,8 @@ def test_a_slurm_script_starts_where_slurm_would_start_it(tmp_path, caller, line
     (tmp_path / "scripts/a b").mkdir(parents=True)
     text, given = f'{line}\necho "$PWD:$SLURM_SUBMIT_DIR"', Given(directory=str(tmp_path / caller))
     [only] = read_job(text.encode(), "a.sh", f"{tmp_path}/scripts/a.sh", given).steps
-    assert output(only, "/", SYNOD_JOB="j-1") == f"{tmp_path / start}:{tmp_path / caller}\n"
+    (elsewhere := tmp_path / "task").mkdir()
+    assert output(only, elsewhere, SYNOD_JOB="j-1") == f"{tmp_path / start}:{tmp_path / caller}\n"
 
 
 def test_a_slurm_script_whose_files_lack_the_callers_directory_is_refused():

@@ -249,7 +249,7 @@ def test_down_stops_tasks_and_up_reports_them(synod: Synod, here: LocalCluster) 
     with synod_process("logs", task, "--follow", "--dir", str(here.folder)) as process:
         process.communicate(timeout=60)  # returns when its agent has reported that it stopped
     [row] = [row for row in tasks(synod, "--all") if row["task"] == task]
-    assert (row["last_status"], row["exit_code"]) == ("STOPPED", None)
+    assert (row["last_status"], row.get("exit_code")) == ("STOPPED", None)
 
 
 def test_the_process_is_in_a_group_of_its_own(synod: Synod, here: LocalCluster) -> None:
