@@ -281,6 +281,8 @@ class NodeStatus:
     """The server of its main port: grpcio or builtin. Empty from a node of an earlier release."""
     unsafe: tuple[UnsafeSetting, ...] = ()
     """The unsafe settings of this node, and of the processes that send it heartbeats."""
+    reports_unsafe: bool = False
+    """False from a node of 1.1.0 or earlier."""
 
 
 def alarms_of(

@@ -61,9 +61,10 @@ from agent.decide.stamps import Stamps
 from agent.decide.traffic import Traffic
 from agent.decide.view import KEEP_STOPPED_S_DEFAULT, View
 from agent.host.boots import note_terminated, read_ends, read_stops
-from agent.host.folder import AgentFolder
+from agent.host.folder import AgentFolder, container_folder
 from agent.host.task_inputs import Giver
 from agent.net.ports import busy_ports
+from agent.process.files import attempt_folder
 from agent.runtime import Runtime
 from agent.sessions import command
 from agent.task_hooks import HookRunner
@@ -220,7 +221,13 @@ class Agent:
         )
         self.machine.expect(self._local)
         self._inspector = Inspector(self.machine, self._local)
-        note_terminated(folder.path, boot)
+        essential = (
+            container_folder(folder.path, local.id, container.name)
+            for local in self._local.values()
+            for container in local.containers
+            if container.essential and local.is_process
+        )
+        note_terminated(folder.path, boot, {base: attempt_folder(base)[0] for base in essential})
         ends = read_ends(folder.path, {local.boot for local in self._local.values()} - {"", boot})
         self.boots = Boots(
             current=boot, ends=ends, containers=self.machine.containers, stops=read_stops(folder.path)

@@ -18,9 +18,17 @@ def forbids_new_privileges(container: ContainerDefinition) -> bool:
 
 
 def unmet_fields(
-    definition: TaskDefinition, container: ContainerDefinition, *, is_root: bool, is_confined: bool
+    definition: TaskDefinition,
+    container: ContainerDefinition,
+    *,
+    is_root: bool,
+    is_confined: bool,
+    has_resolver: bool,
 ) -> Iterator[str]:
-    """Yield the fields that only a container obeys. ``is_root``: whether the process would run as root."""
+    """Yield the fields that only a container obeys. ``is_root``: whether the process would run as root.
+
+    ``has_resolver``: whether it would get a ``resolv.conf`` of its own.
+    """
     if definition.sandbox is not None:  # it obeys what it does not refuse itself
         return
     linux = container.linux_parameters
@@ -44,5 +52,7 @@ def unmet_fields(
         "hostname": container.hostname,
         "extraHosts": container.extra_hosts,
         "links": container.links,
+        "dnsServers": container.dns_servers and not has_resolver,
+        "dnsSearchDomains": container.dns_search_domains and not has_resolver,
     }
     yield from (field for field, is_asked in asked.items() if is_asked)

@@ -12,7 +12,7 @@ kernel's boot id without dashes, as systemd's ``%b`` has it.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -43,19 +43,20 @@ def read_ends(folder: Path, boots: Collection[str]) -> dict[str, BootEnd]:
     return {boot: BootEnd(shutdown_at=shutdown_at(folder, boot), sigterm_at=sigterms[boot]) for boot in boots}
 
 
-def note_terminated(folder: Path, boot: str) -> None:
+def note_terminated(folder: Path, boot: str, attempts: Mapping[Path, Path]) -> None:
     """Mark the processes that exited after their supervisor got SIGTERM in this boot, as stopped.
 
-    The end of a session or of a surrounding unit signals them all, and no reboot follows.
+    The end of a session or of a surrounding unit signals them all, and no reboot follows. ``attempts``: for
+    each essential container's directory, that of its latest attempt.
     """
-    with suppress(OSError):
+    try:
         signalled_at = (folder / f"{SIGTERM_NOTE}process.{boot}").stat().st_mtime
-        for end in (
-            *folder.glob("tasks/*/[!.]*/exit.json"),
-            *folder.glob("tasks/*/[!.]*/restart.*/exit.json"),
-        ):
-            if -SIGTERM_SKEW_S <= end.stat().st_mtime - signalled_at <= SHUTDOWN_S_MAX:
-                note_stop(str(folder.joinpath(*end.relative_to(folder).parts[:3])))
+    except OSError:
+        return
+    for container, attempt in attempts.items():
+        with suppress(OSError):  # it still runs
+            if -SIGTERM_SKEW_S <= (attempt / "exit.json").stat().st_mtime - signalled_at <= SHUTDOWN_S_MAX:
+                note_stop(str(container))
 
 
 def read_stops(folder: Path) -> dict[str, set[str]]:

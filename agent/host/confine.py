@@ -118,6 +118,8 @@ class Tenants(TaskHooks):
             try:
                 folder.chmod(0o700)
             except PermissionError:
+                if not self._opened.identity.registered:  # a new directory has no tasks to keep running
+                    raise
                 self.unsafe.append(
                     f"other users can read {folder}, which it does not own and so cannot close:"
                     " chown that to its user, and restart it"

@@ -12,7 +12,7 @@ import pwd
 import re
 import resource
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -99,7 +99,8 @@ def make_spec(
     user = resolve_user(container.user) if account is None else _user_in(container.user, account, is_confined)
     if not ignores_fields:
         is_root = (user[0] if user else os.geteuid()) == 0
-        _check_fields(local, container, is_root=is_root, is_confined=is_confined)
+        facts = {"is_root": is_root, "is_confined": is_confined, "has_resolver": has_network or has_resolver}
+        _refuse_fields(unmet_fields(local.definition, container, **facts))
     unnamed = user if is_confined and user and needs_name(user[0]) else None
     if is_confined:
         name = name_of(unnamed[0]) if unnamed else container.user.partition(":")[0] or str(account)
@@ -190,12 +191,8 @@ def check_fit(container: ContainerDefinition, *, is_sandbox: bool = False) -> No
         raise Unfit("a process has no read-only root; run it on an agent with --runtime docker")
 
 
-def _check_fields(
-    local: LocalTask, container: ContainerDefinition, *, is_root: bool, is_confined: bool
-) -> None:
-    if fields := ", ".join(
-        unmet_fields(local.definition, container, is_root=is_root, is_confined=is_confined)
-    ):
+def _refuse_fields(unmet: Iterable[str]) -> None:
+    if fields := ", ".join(unmet):
         raise Unfit(
             f"a process cannot obey {fields}; remove that, or run it in Docker: give it an image and the"
             f" docker label {RUNTIME_LABEL}={CONTAINER}"

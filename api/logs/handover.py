@@ -117,7 +117,7 @@ def _with_team(state: ClusterState, cluster: str, kept: Kept) -> Kept | None:
 
 
 def _kind_of(kept: Kept) -> str:
-    """A machine takes or refuses logs by their group. It takes those of jobs whatever its retention is."""
+    """A machine takes or refuses logs by their group, and those of jobs together."""
     return kept.group or ("of jobs" if kept.job else "")
 
 
@@ -164,7 +164,7 @@ class _Attempt:
         return self._outcome
 
     async def _try(self, cluster: str, kind: str, move: Callable[[], Awaitable[None]]) -> None:
-        """Note why a move fails: one log must not hold up the others, and one of no kind keeps no machine."""
+        """Note why a move fails: one log must not hold up the others. One of no kind may be refused."""
         await trio.lowlevel.checkpoint()  # a log that is not sent waits for nothing
         source = self._api.live.state.instance(self._source.cluster, self._source.id)
         if source is None or source.status is not InstanceStatus.DRAINING:
@@ -176,10 +176,7 @@ class _Attempt:
             self._not_kept.add((cluster, kind))
             (self._holds if kind else self._outcome.losses).add(str(refusal))
         except LogsAway as away:
-            if kind:
-                self._failure = away
-            else:
-                self._outcome.losses.add(str(away))
+            self._failure = away
 
     def _is_genuine(self, kept: Kept, cluster: str) -> bool:
         teams, tenants = self._api.teams.names(), self._api.live.state.shares(cluster)

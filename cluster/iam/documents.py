@@ -33,6 +33,8 @@ _SOME_REGION = re.compile(r"\**(?:[a-z0-9?-]\**){1,32}")
 WITH_PATH = re.compile(r"(arn:[^:]*:iam:[^:]*:[^:]*:(?:role|policy)/)(.*/(.*))")
 _BARE_GROUP = re.compile(r"arn:[^:]*:logs:[^:]*:[^:]*:log-group:[^:]*[^:*]")
 
+_STREAMS = ":log-stream:"
+
 
 class DocumentInvalid(ValueError):
     """A document cannot be read; the message begins with the place."""
@@ -95,6 +97,8 @@ class Statement(NamedTuple):
 
     def _covers(self, pattern: str, arn: str) -> bool:
         """All regions name the same things. So do partitions and accounts, but only a Deny spans those."""
+        if not self.allows and arn.endswith(_STREAMS):  # no stream is named, so any may be meant
+            pattern = "".join(pattern.partition(_STREAMS)[:2])
         return _arn_fits(in_any_region(pattern) if self.allows else everywhere(pattern), arn)
 
 

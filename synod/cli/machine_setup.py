@@ -227,12 +227,17 @@ def restarts_agent(folder: MachineFolder, traits: Traits) -> bool:
 def bring_up(
     folder: MachineFolder, manager: Manager, *, restarts_agent: bool = False, traits: Traits | None = None
 ) -> None:
-    """Start what the machine's roles need. A server's ``--wireguard`` in ``traits`` becomes its cluster's."""
+    """Start what the machine's roles need. A server's ``--wireguard`` in ``traits`` becomes its cluster's.
+
+    A new worker cannot lower that: it may have the option only because it lacks WireGuard.
+    """
+    is_established = encryption.has_worked(folder)
     if restarts_agent and folder.has_identity("agent"):
         manager.restart("agent", options_of(folder.read(), "agent", str(folder.path)))
     running.set_up(folder, manager, say)
     it = folder.read()
     is_choosing = SERVER in it.roles and "wireguard" in given_in(traits or {})
-    if is_choosing and roster.on_journal(folder, partial(encryption.change, machine=it)):
+    may_choose = is_established or WORKER not in it.roles or it.wireguard == encryption.ALWAYS
+    if is_choosing and may_choose and roster.on_journal(folder, partial(encryption.change, machine=it)):
         say(f"machines that join cluster {it.cluster} now get --wireguard {it.wireguard}")
     click.echo(f"{it.name} at {it.address} is part of cluster {it.cluster}: {', '.join(it.roles)}")

@@ -41,7 +41,6 @@ from synod.local.view import votes_of, what_is_missing
 
 WAIT_S = 60.0
 POLL_S = 0.25
-LOOPBACK = "127.", "[::1]:", "localhost:"
 
 
 @click.command(
@@ -210,12 +209,9 @@ def show_views(
 def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
     """Yield what to know of nodes that speak plain."""
     said = [view.said for view in views if view.said is not None]
-    # Without an identity, a node on loopback serves only its owner, or reports an unsafe setting.
-    exposed = [
-        node
-        for node in said
-        if node.tls == "allow" or (node.tls == "off" and not node.endpoint.startswith(LOOPBACK))
-    ]
+    exposed = (
+        node for node in said if node.tls == "allow" or (node.tls == "off" and not node.reports_unsafe)
+    )
     if is_open := [str(status.node) for status in exposed]:
         yield (
             f"alarm: anyone who reaches {('node' if len(is_open) == 1 else 'nodes')} "

@@ -55,7 +55,7 @@ class NodeView:
             said["members"] = [member._asdict() for member in self.said.members]
             said["retention"] = self.said.retention and self.said.retention._asdict()
             said["processes"] = [heartbeat._asdict() for heartbeat in self.said.processes]
-            del said["followed_by_older_clients"], said["unsafe"]  # only evidence for the warnings
+            del said["followed_by_older_clients"], said["unsafe"], said["reports_unsafe"]  # for the warnings
             view = {**said, **view}
         return view
 

@@ -37,7 +37,7 @@ def of_new_cluster(machine: Machine) -> Machine:
 
 def is_settled(folder: MachineFolder, machine: Machine) -> bool:
     """Whether a machine's agent, if it has one, may start without asking the cluster."""
-    return WORKER not in machine.roles or bool(machine.wireguard) or _has_worked(folder)
+    return WORKER not in machine.roles or bool(machine.wireguard) or has_worked(folder)
 
 
 def follow_cluster(folder: MachineFolder, machine: Machine) -> Machine:
@@ -49,7 +49,7 @@ def follow_cluster(folder: MachineFolder, machine: Machine) -> Machine:
             _require_worker_beside_edge(machine)
         if not is_settled(folder, machine):
             machine = folder.write(machine._replace(wireguard=chosen))
-    if machine.wireguard == ALWAYS and not _has_worked(folder):
+    if machine.wireguard == ALWAYS and not has_worked(folder):
         _require_tunnel(machine)
     return machine
 
@@ -107,7 +107,7 @@ def _mode_of(value: bytes) -> str:
     return chosen if chosen in MODES else ALWAYS
 
 
-def _has_worked(folder: MachineFolder) -> bool:
+def has_worked(folder: MachineFolder) -> bool:
     return exists(folder.path / "agent" / "agent.json")
 
 

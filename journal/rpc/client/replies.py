@@ -53,6 +53,7 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         restored_from=reply.restored_from,
         history=reply.history,
         transport=reply.transport,
+        reports_unsafe=reply.reports_unsafe,
         unsafe=tuple(UnsafeSetting(each.program, each.name, each.text) for each in reply.unsafe),
     )
 

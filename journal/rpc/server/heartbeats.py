@@ -20,6 +20,7 @@ def exchange(
 ) -> None:
     """Record the request's heartbeat or, if it has none, list the live processes. Add this node's time."""
     reply.time_ms = max(time.time_ns() // 1_000_000, 1)
+    reply.reports_unsafe = True
     if request.HasField("heartbeat"):
         sent = request.heartbeat
         if _may_report_as(caller, sent.program):

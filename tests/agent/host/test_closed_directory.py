@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -12,7 +13,7 @@ import pytest
 import structlog
 
 from agent.host.confine import KEPT_OPEN_NOTE, TENANTS_NOTE, Tenants
-from agent.host.folder import AgentFolder
+from agent.host.folder import AgentFolder, FolderError
 from agent.host.metadata_tokens import KEY_FILE, MetadataKey
 from tests.support.agent.processes import Machine, ended, local_task, machine, started
 from tests.support.other_user import NOBODY
@@ -50,11 +51,14 @@ def test_the_metadata_key_is_closed_in_an_open_one(tmp_path):
     assert (tmp_path / KEY_FILE).stat().st_mode & 0o777 == 0o600
 
 
-def test_an_agent_that_does_not_own_it_runs_and_says_so(tmp_path, monkeypatch):
+def test_an_agent_that_does_not_own_it_runs_only_if_it_did_before(tmp_path, monkeypatch):
     with closing(AgentFolder.open(tmp_path / "agent", "default", "i-1")) as folder:
         folder.path.chmod(0o770)
         with monkeypatch.context() as patch:
             patch.setattr(Path, "chmod", Mock(side_effect=OSError(errno.EPERM, "Operation not permitted")))
+            with pytest.raises(FolderError, match="Operation not permitted"):
+                resumed(folder)
+            folder.identity = replace(folder.identity, registered=True)
             [setting] = resumed(folder).unsafe
         assert str(folder.path) in setting and "chown" in setting
 

@@ -27,9 +27,13 @@ def defined(fields: dict[str, Any], **of_task: Any) -> TaskDefinition:
     return TaskDefinition.from_map({"family": "f", "revision": 1, "containerDefinitions": [main], **of_task})
 
 
-def unmet(definition: TaskDefinition, *, is_root: bool = True, is_confined: bool = False) -> str:
+def unmet(
+    definition: TaskDefinition, *, is_root: bool = True, is_confined: bool = False, has_resolver: bool = False
+) -> str:
     [main] = definition.container_definitions
-    return ", ".join(unmet_fields(definition, main, is_root=is_root, is_confined=is_confined))
+    return ", ".join(
+        unmet_fields(definition, main, is_root=is_root, is_confined=is_confined, has_resolver=has_resolver)
+    )
 
 
 @pytest.mark.parametrize(
@@ -44,6 +48,8 @@ def unmet(definition: TaskDefinition, *, is_root: bool = True, is_confined: bool
         (defined({"linuxParameters": {"devices": [{"hostPath": "/a", "containerPath": "/b"}]}}), "devices"),
         (defined({"systemControls": [{"namespace": "net.a", "value": "1"}]}), "systemControls"),
         (defined({"hostname": "a"}), "hostname"),
+        (defined({"dnsServers": ["192.0.2.1"]}), "dnsServers"),
+        (defined({"dnsSearchDomains": ["a.example"]}), "dnsSearchDomains"),
         (defined({"extraHosts": [{"hostname": "a", "ipAddress": "192.0.2.1"}]}), "extraHosts"),
     ],
 )
@@ -52,6 +58,7 @@ def test_a_field_that_only_a_container_obeys_is_named(definition: TaskDefinition
 
 
 def test_what_holds_anyway_is_accepted() -> None:
+    assert not unmet(defined({"dnsServers": ["192.0.2.1"]}), has_resolver=True)
     assert not unmet(sandboxed(defined({"disableNetworking": True})))
     assert not unmet(defined(DROP), is_root=False, is_confined=True)
     assert not unmet(defined(DROP | NO_NEW), is_root=False) and unmet(defined(DROP), is_root=False)

@@ -17,6 +17,7 @@ from api.logs.groups import owner_of
 from api.services import BUILTIN
 from cluster.containers.confinement import tenant_refusal
 from cluster.containers.images import built_name
+from cluster.iam.documents import Statement, Verdict, judge
 from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition, TaskDefinition
 from journal.offers import Offer, Put
@@ -166,3 +167,11 @@ async def test_a_tenants_tasks_and_quota_have_the_log_groups_that_it_owns(tmp_pa
             await it.define(name, container={"logConfiguration": logs})
             assert (tenant_refusal(it.state.definition(f"{name}:1").record, name) is None) is is_owned
             assert (owner_of(it.app.api, f"/aws/batch/{name}") == name) is is_owned
+
+
+@pytest.mark.parametrize(("group", "verdict"), [("g", Verdict.DENIED), ("other", Verdict.SILENT)])
+def test_a_deny_of_one_stream_covers_a_read_of_its_whole_group(group, verdict):
+    deny = Statement(False, ("logs:getlogevents",), ("arn:aws:logs:*:*:log-group:g:log-stream:secret",))
+    assert (
+        judge([deny], Need("logs:GetLogEvents", f"arn:aws:logs:a:1:log-group:{group}:log-stream:")) is verdict
+    )

@@ -237,7 +237,7 @@ async def test_a_jobs_long_log_moves_whole_again_and_again_or_keeps_its_machine(
 
 
 @pytest.mark.parametrize("why", ["is connected", "earlier release", "busy"])
-async def test_a_log_without_a_group_or_job_keeps_no_machine(tmp_path, why):
+async def test_a_log_without_a_group_or_job_is_given_up_only_if_none_takes_it(tmp_path, why):
     async with with_stream(tmp_path) as logs:
         leaving, other = await agent(logs, "a", of_pool=True), await agent(logs, "b")
         write_without_group(leaving, "line")
@@ -245,6 +245,10 @@ async def test_a_log_without_a_group_or_job_keeps_no_machine(tmp_path, why):
         intercept(other, failing(PAGES_PATH, status))
         if why == "is connected":
             await logs.here.journal.delete(keys.alive("default", "b"))
+        if why == "busy":  # that may pass, so it is tried again
+            with pytest.raises(LogsAway, match="busy"):
+                await move(logs, leaving)
+            return
         loss = await move(logs, leaving)
         assert why in loss and not loss.startswith("held")
 

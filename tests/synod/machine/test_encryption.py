@@ -101,6 +101,7 @@ def test_any_server_that_is_given_the_option_changes_the_choice(folder: MachineF
     founder, server = FIRST._replace(wireguard="always"), JOINER._replace(roles=(SERVER,))
     publish(folder, founder)
     assert choice_after(JOINER, "auto") == choice_after(server, None) == "always"
+    assert choice_after(JOINER._replace(roles=(SERVER, WORKER)), "auto") == "always", "it is new"
     assert choice_after(server, "auto") == "auto"
 
 
