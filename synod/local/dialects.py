@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from journal.util.endpoints import host_port
@@ -18,7 +19,7 @@ PLAINTEXT = "--allow-plaintext"
 
 def dialect_endpoints(cluster: LocalCluster, name: str) -> list[str]:
     """Return where a program's ports are planned; nothing if it is not."""
-    return cluster.extra(name)[1::2]
+    return [value for option, value in pairwise(cluster.extra(name)) if option in DIALECTS[name].ports]
 
 
 def plan_dialect(

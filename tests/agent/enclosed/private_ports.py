@@ -87,6 +87,7 @@ class Agent(Worker):
 
 @pytest.fixture(scope="module")
 def engine(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dockerd]:
+    Path("/proc/sys/net/ipv4/ip_forward").write_text("1")  # as an installed Docker does
     run("ip", "link", "add", BRIDGE, "up", "type", "bridge")
     run("ip", "addr", "add", "172.30.0.1/24", "dev", BRIDGE)
     folder = tmp_path_factory.mktemp("node")
