@@ -112,10 +112,13 @@ def is_tcp(listener: Listener) -> bool:
 
 
 def reachable(wanted: Wanted, owner_ports: Collection[int] = ()) -> Wanted:
-    """Leave out targets that have no IP address and port, and Synod's own ``owner_ports`` on loopback."""
+    """Leave out targets that have no IP address and port, or that would be sent a request or a health check
+    at one of Synod's own ``owner_ports`` on loopback."""
     kept: dict[str, list[Target]] = {name: [] for name in wanted.targets}
     troubles = list(wanted.troubles)
     for name, targets in wanted.targets.items():
+        checked = wanted.groups[name].health_check_port if wanted.groups[name].health_check_enabled else ""
+        checks_owner = checked.isdecimal() and int(checked) in owner_ports
         for target in targets:
             address = _canonical(target.address)
             if not (address and 0 < target.port < 65_536):
@@ -126,6 +129,11 @@ def reachable(wanted: Wanted, owner_ports: Collection[int] = ()) -> Wanted:
                 troubles.append(
                     f"group {name}: {address}, {target.port} is Synod's own port, where every client would"
                     " count as the cluster's owner: deregister it, or use --tls require"
+                )
+            elif checks_owner and ip_of(address).is_loopback:
+                troubles.append(
+                    f"group {name}: HealthCheckPort {checked} at {address} is Synod's own port, where the"
+                    " check would count as the cluster's owner: choose another"
                 )
             else:
                 kept[name].append(target._replace(address=address))

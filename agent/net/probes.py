@@ -13,6 +13,7 @@ import trio
 
 from agent.net.namespaces import OpenNetwork, within
 from cluster.records.health_checks import HTTPS, TCP, Probe
+from journal.security.owner_ports import marked
 from journal.util.endpoints import endpoint_of
 
 LOOPBACK = "127.0.0.1"
@@ -34,9 +35,10 @@ async def passes(
 
     The first of the addresses that does not refuse the connection is judged. With none, it fails.
     ``inside``: the network to connect from, for a task whose security groups may not admit its machine.
+    No request goes to a port of Synod that would take it for its owner's.
     """
     await trio.lowlevel.checkpoint()
-    if not addresses:
+    if not addresses or (probe.protocol != TCP and LOOPBACK in addresses and port in marked()):
         return False
     address, *others = addresses
     try:

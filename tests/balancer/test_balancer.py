@@ -307,6 +307,15 @@ def test_no_route_leads_to_a_port_that_trusts_its_owner(world):
     until(lambda: ask(port) == "owner's")
 
 
+def test_no_health_check_goes_to_a_port_that_trusts_its_owner(world):
+    target, owners = world.server("team's"), world.server("owner's")
+    with mark(owners.target["Port"]):
+        _, port = world.listener(forward(world.group(target, HealthCheckPort=str(owners.target["Port"]))))
+        until(lambda: f"HealthCheckPort {owners.target['Port']} at" in str(troubles(world)))
+        until(lambda: ask(port) == 503)
+    until(lambda: ask(port) == "team's")
+
+
 def test_haproxy_does_not_load_the_systems_authorities(world):
     world.reload()
     loaded = trio.run(Haproxy(world.cluster.folder / "balancer-1")._ask, "show ssl ca-file")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import ssl
 import subprocess
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -17,6 +17,7 @@ from agent.decide import health
 from agent.net.probes import LOOPBACK, passes
 from cluster.records import HealthCheck, HealthStatus, NetworkMode, PortMapping
 from cluster.records.health_checks import Probe
+from journal.security.owner_ports import mark
 from tests.harness.sets import in_ci
 from tests.support.agent.mesos import RUNTIMES, site
 
@@ -24,7 +25,12 @@ GET = Probe("HTTP", "web", "//up?a=%20")
 
 
 async def probed(
-    probe: Probe, response: bytes | None, tls: ssl.SSLContext | None = None, timeout_s: float = 30
+    probe: Probe,
+    response: bytes | None,
+    tls: ssl.SSLContext | None = None,
+    timeout_s: float = 30,
+    *,
+    trusts_owner: bool = False,
 ) -> tuple[bool, list[bytes]]:
     """Return whether a server with that response passes (None: it is silent), and the requests it got."""
     requests: list[bytes] = []
@@ -39,9 +45,15 @@ async def probed(
 
     async with trio.open_nursery() as nursery:
         (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host=LOOPBACK))
-        passed = await passes(probe, ["127.0.0.2", LOOPBACK], listener.socket.getsockname()[1], timeout_s)
+        port = listener.socket.getsockname()[1]
+        with mark(port) if trusts_owner else nullcontext():
+            passed = await passes(probe, ["127.0.0.2", LOOPBACK], port, timeout_s)
         nursery.cancel_scope.cancel()
     return passed, requests
+
+
+async def test_no_request_goes_to_a_port_that_trusts_its_owner() -> None:
+    assert await probed(GET, b"HTTP/1.0 200 OK\r\n\r\n", trusts_owner=True) == (False, [])
 
 
 @pytest.mark.parametrize(
