@@ -13,6 +13,7 @@ from api import ecs
 from api.aws import model, shapes
 from api.aws.parameters import Unenforced, check_declared
 from api.core import calls
+from api.core.followers import check_new_revision
 from api.ecs import present, present_services
 from api.ecs.amended import Require
 from api.ecs.arns import EcsArns
@@ -85,6 +86,7 @@ class Rehearsal:
     async def register(self, params: Json) -> TaskDefinition:
         call = await self.allowed("RegisterTaskDefinition", params)
         first, state = checked_definition(call), self.state
+        await check_new_revision(call, first.family)
         record = replace(first, revision=state.next_revision(first.family))
         self.offers.append(offers.register_task_definition(record, at=state.revision))
         state.jump([(keys.task_definition(record.name), record.pack(), state.revision)], state.revision)

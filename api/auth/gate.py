@@ -222,7 +222,7 @@ def is_relayed(request: Request) -> bool:
 
 
 def _for_request(who: Principal, live: Live) -> Principal:
-    return who._replace(live=live, admitted={}) if who.teams else who
+    return who._replace(live=live, admitted={} if who.teams else None)
 
 
 def _is_change(request: Request, operation: Operation | None) -> bool:

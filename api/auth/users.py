@@ -96,6 +96,7 @@ class Users:
                 teams=user.teams,
                 roles=self._to_pass,
                 delegated=user.delegated(self.builtin),
+                all_teams=self.teams,
             )
         except (RecordInvalid, DocumentInvalid) as error:  # who is not understood may do nothing
             self._log.warning("api.user_invalid", user=name, reason=str(error))

@@ -15,6 +15,7 @@ from api.batch.calls import NAMED_MAX, Call
 from api.batch.checks import Json, record_of, refuse, unsupported
 from api.batch.team_names import SHORT_NAME, shown_name
 from api.core.calls import commits
+from api.core.followers import check_new_revision
 from api.ecs.log_groups import check_log_options
 from cluster import offers
 from cluster.fit.strategies import FARGATE
@@ -117,6 +118,7 @@ async def register_job_definition(call: Call) -> Json:
         put = put_if(Kind.JOB_DEFINITION.key(record.id), 0, record, f"register job definition {name}")
         return offers.together(put, offers.register_task_definition(task)), record.revision
 
+    await check_new_revision(call, name, is_of_batch=True)
     revision = await call.change(decide)
     arn = call.arns.definition(name, revision)
     return {"jobDefinitionName": shown_name(call, name), "jobDefinitionArn": arn, "revision": revision}

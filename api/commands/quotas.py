@@ -17,7 +17,6 @@ from cluster.keys import cluster as cluster_key
 from cluster.ops import find_cluster, near
 from cluster.records import ClusterStatus, ServiceStatus
 from cluster.records.common import RESOURCE_FIELD
-from cluster.records.events import TargetPayer
 from cluster.records.shares import TASKS, Amounts, Share
 from cluster.records.usage import MONTH, month_of
 from cluster.state import ClusterState
@@ -135,26 +134,13 @@ def check_room_for_share(state: ClusterState, cluster: str) -> None:
 
 async def check_no_follower(session: Session, state: ClusterState, cluster: str, team: str) -> None:
     """Refuse a team's first share while a schedule or rule would run the team's next revision unconfined."""
-    from api.events.arns import cluster_of_target
-    from api.events.store import on_all_buses
+    from api.core.followers import followers
 
     if team == cluster or team in state.shares(cluster):
         return
-    followers: dict[str, str] = {}
-    for rule in await on_all_buses(session.journal):
-        for name, target in rule.targets.items():
-            payer = rule.payers.get(name, TargetPayer())
-            if not payer.confined and cluster_of_target(target["Arn"], payer) == cluster:
-                definition = target.get("EcsParameters", {}).get("TaskDefinitionArn", "")
-                followers[f"target {name} of rule {rule.name}"] = definition.rpartition("/")[2]
-    for name, view in state.schedules(cluster).items():
-        if view.schedule.run and not view.schedule.run.confined:
-            followers[f"schedule {name}"] = view.schedule.run.task_definition
-    for follower, definition in followers.items():
-        if ":" not in definition and owner_of(definition, [team]):
-            why = (
-                f"{follower} runs the newest revision of {definition}, which team {team} could then register"
-            )
+    for it in await followers(session.journal, state):
+        if it.cluster == cluster and not it.is_of_batch and owner_of(it.family, [team]):
+            why = f"{it.label} runs the newest revision of {it.family}, which team {team} could then register"
             raise Rejected(why, "Name a revision there first, or members' code would run unconfined.")
 
 
@@ -216,8 +202,8 @@ def _warnings(state: ClusterState, cluster: str, team: str) -> Iterator[str]:
 
 async def _count_rules(session: Session, cluster: str, team: str) -> int:
     """Count the rules that start work in a cluster at a team's expense."""
+    from api.core.followers import on_all_buses
     from api.events.arns import cluster_of_target
-    from api.events.store import on_all_buses
 
     return sum(
         any(

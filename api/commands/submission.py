@@ -24,6 +24,7 @@ from api.aws.parameters import check_declared
 from api.commands.job_fit import never_fits
 from api.commands.quotas import check_no_follower, check_room_for_share
 from api.commands.session import Misused, Rejected, Session, validating
+from api.core.followers import check_new_revision
 from api.core.unenforced import require_accepted
 from api.ecs import definitions, rights, run_task
 from api.ecs.arns import EcsArns
@@ -323,6 +324,7 @@ class _Checker:
         call = self._call("RegisterTaskDefinition", definitions.register_task_definition, params)
         await self._require(rights.RIGHTS[call.operation](call))
         record = definitions.checked_definition(call)
+        await check_new_revision(call, record.family)
         if runtimes == {PROCESS}:
             processes = tuple(replace(each, image="") for each in record.container_definitions)
             record = replace(record, container_definitions=processes)

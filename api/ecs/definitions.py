@@ -12,6 +12,7 @@ from api.auth.policy.charging import shown_families
 from api.aws.errors import translate
 from api.aws.pages import foreign_token
 from api.aws.parameters import acts_on
+from api.core.followers import check_new_revision
 from api.ecs import present
 from api.ecs.asked import difference
 from api.ecs.calls import Call
@@ -108,6 +109,7 @@ async def register(call: Call, first: TaskDefinition) -> TaskDefinition:
         record = replace(first, revision=state.next_revision(first.family))
         return offers.register_task_definition(record, at=state.revision), record
 
+    await check_new_revision(call, first.family)
     return await call.change(decide)
 
 

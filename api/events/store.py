@@ -94,11 +94,6 @@ async def every(call: Call) -> list[Rule]:
     return [*(await call.api.list(table, call.get("NamePrefix", ""))).values()]
 
 
-async def on_all_buses(journal: Journal) -> list[Rule]:
-    stored = (await journal.scan(*prefix_range(events.ALL_RULES))).items
-    return [rule for _, at in stored if (rule := events.readable(Rule, at.value))]
-
-
 def confined(call: Call, rule: Rule) -> Rule:
     """Return a rule that matches no events that the caller could not read from the stream."""
     if events.bus_of(rule.name) != events.DEFAULT_BUS:

@@ -105,7 +105,6 @@ class LocalProvider(LocalCluster):
         import trio
 
         from api.auth.policy.teams import Teams
-        from cluster.records.batch import share_name
         from journal.client import connect
         from synod.admin.users import TABLE
 
@@ -114,7 +113,7 @@ class LocalProvider(LocalCluster):
             async with connect(self.endpoints, cluster=self.cluster_id, **self.terms) as journal:
                 for name, user in (await TABLE.list(journal)).items():
                     teams.set_user(name, user.teams)
-            return teams.owner(cluster.removesuffix(share_name("")))
+            return teams.cluster_owner(cluster)
 
         return bool(trio.run(read_owner))
 

@@ -79,9 +79,9 @@ def payer_of(who: Principal, state: ClusterState, cluster: str, asked: str = "")
 
     This grants nothing: the caller still needs RunTask on each task definition.
     """
-    if who.would_run_as_owner(cluster):
-        raise denied(f"{as_owner_refusal(cluster)}.")
     shares, own = tuple(state.shares(cluster)), who.tenant_of(cluster)
+    if not own and who.would_run_as_owner(cluster):
+        raise denied(f"{as_owner_refusal(cluster)}.")
     if not asked and len(own) > 1:
         how = f"choose one with --team or the tag {TEAM_TAG}"
         raise invalid(f"Your teams {' and '.join(own)} each have a share of cluster {cluster}: {how}.")
@@ -103,8 +103,8 @@ def stored_payer(state: ClusterState, cluster: str, team: str, confined: bool) -
 
 
 def check_restart(who: Principal, cluster: str, runs: Iterable[QueuedRun | TargetPayer], what: str) -> None:
-    """Raise ``ApiError`` if a tenant would start stored work that is not confined."""
-    if who.tenant_of(cluster) and not all(run.confined for run in runs):
+    """Raise ``ApiError`` if stored work is not confined, and the caller's own could not be so."""
+    if (who.tenant_of(cluster) or who.would_run_as_owner(cluster)) and not all(run.confined for run in runs):
         raise denied(f"{what} is an operator's and is not confined, so only an operator can start it again.")
 
 

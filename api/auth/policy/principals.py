@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, Protocol
 from api.auth.policy import advice, tenants, transfer
 from api.auth.policy.builtin import READY, TEAM, Builtin
 from api.auth.policy.needs import Need
+from api.auth.policy.teams import NO_TEAMS, Teams
 from api.aws.errors import DENIED, NO_SHARE, ApiError, invalid
 from cluster.codec import Record, empty_map
 from cluster.containers.confinement import AS_OWNER
@@ -27,9 +28,10 @@ from cluster.iam import documents
 from cluster.iam.containment import EVERYTHING, excess
 from cluster.iam.documents import DocumentInvalid, Statement, Verdict, judge
 from cluster.iam.reduction import NOTHING
+from cluster.keys import DEFAULT_CLUSTER
 from cluster.records import InstanceStatus
 from cluster.secrets.task_keys import USERS, role_secret_key
-from cluster.state import ClusterState, InstanceView
+from cluster.state import ClusterState
 from journal.util.lazy import dataclass
 
 KEYS_MAX = 2
@@ -40,6 +42,14 @@ NEEDS_MAX = 1_000
 KEY_PREFIX = "AKIASYNOD"
 """Tells a key that was removed from one that was never ours, where those of strangers are let in."""
 _EVERYTHING = Need("*")
+_READS = ("Describe", "List", "Get")
+_STARTING_NOTHING = frozenset(
+    {
+        *("ecs:CreateCluster", "ecs:DeleteCluster", "ecs:DeleteService", "ecs:StopTask"),
+        *("ecs:UpdateTaskProtection", "scheduler:DeleteSchedule"),
+    }
+)
+"""Besides reads, all that a policy can allow in a cluster whose tasks run as the owner."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -175,13 +185,15 @@ class Principal(NamedTuple):
     teams: tuple[str, ...] = ()
     """The clusters of its team policy."""
     live: HasState | None = None
-    """Where its teams' shares of other clusters are looked up, each time."""
+    """Where shares, and the clusters that run as the owner, are looked up, each time."""
     admitted: dict[str, tuple[str, ...]] | None = None
     """By cluster, the teams whose shares this request has relied on."""
     roles: Mapping[str, ToPass] | None = None
     """By name."""
     delegated: tuple[Statement, ...] = ()
     """Those of its statements that are from an operator."""
+    all_teams: Teams = NO_TEAMS
+    """Those of every user."""
 
     @property
     def label(self) -> str:
@@ -190,22 +202,30 @@ class Principal(NamedTuple):
 
     def may(self, need: Need) -> bool:
         verdict = Verdict.ALLOWED if self is ROOT else judge(self.statements, need)
+        if verdict is Verdict.ALLOWED and not self._would_be_owner(need):
+            return not self._lacks_to_pass(need)
         cluster = tenants.cluster_of(need)
-        if verdict is Verdict.SILENT and self.live and (own := self._with_share(cluster)):
+        if verdict is not Verdict.DENIED and self.live and (own := self._with_share(cluster)):
             if self.admitted is not None:
                 self.admitted[cluster] = own
             return tenants.allows(self.live.state, own, need)
-        return verdict is Verdict.ALLOWED and not (self._lacks_to_pass(need) or self._would_be_owner(need))
+        return False
 
     def would_run_as_owner(self, cluster: str) -> bool:
-        """Whether its team owns a cluster in which tasks get the account that has all of Synod's keys."""
-        if self.live is None or not self.is_member(cluster):
+        """Whether it is no administrator, and a cluster's unconfined tasks get the account with all keys.
+
+        ``synod up`` starts unconfined machines on demand for every cluster that is no team's.
+        """
+        if self.live is None or not cluster:
             return False
-        is_admin = judge(self.statements, _EVERYTHING) is Verdict.ALLOWED
-        return not is_admin and runs_as_owner(self.live.state.instances(cluster))
+        state = self.live.state
+        is_unconfined = runs_as_owner(state, cluster) or (
+            runs_as_owner(state, DEFAULT_CLUSTER) and not self.all_teams.cluster_owner(cluster)
+        )
+        return is_unconfined and judge(self.statements, _EVERYTHING) is not Verdict.ALLOWED
 
     def _would_be_owner(self, need: Need) -> bool:
-        if not self.teams or need.action.partition(":")[2].startswith(("Describe", "List", "Get")):
+        if need.action in _STARTING_NOTHING or need.action.partition(":")[2].startswith(_READS):
             return False
         return self.would_run_as_owner(tenants.cluster_of(need))
 
@@ -258,7 +278,7 @@ class Principal(NamedTuple):
                 why = "with an explicit deny in an identity-based policy"
             elif judge(self.statements, need) is Verdict.DENIED:
                 why = f"because no permissions boundary allows the {need.action} action"
-            elif self._would_be_owner(need):
+            elif judge(self.statements, need) is Verdict.ALLOWED and self._would_be_owner(need):
                 why = f"because {as_owner_refusal(tenants.cluster_of(need))}"
             elif judge(self.statements, need) is Verdict.ALLOWED:
                 why = f"because the role has permissions that the caller lacks: {self._lacks_to_pass(need)}"
@@ -292,16 +312,15 @@ ROOT = Principal()
 ANONYMOUS = Principal("(anonymous)")
 
 
-def runs_as_owner(instances: Iterable[InstanceView]) -> bool:
-    return any(
-        AS_OWNER in view.attributes and view.status is not InstanceStatus.INACTIVE for view in instances
-    )
+def runs_as_owner(state: ClusterState, cluster: str) -> bool:
+    return any(view.status is not InstanceStatus.INACTIVE for view in state.instances_with(cluster, AS_OWNER))
 
 
 def as_owner_refusal(cluster: str) -> str:
     return (
-        f"`synod up` runs the tasks of cluster {cluster} as its owner, so no team can own that cluster. Give"
-        " the team another name, and a share of this cluster with `synod quota set`"
+        f"`synod up` runs the tasks of cluster {cluster} as its owner, so no team can own that cluster, and"
+        " only an administrator can start or change unconfined work there. Give the user or role --admin,"
+        " or a --team of another name that has a share of this cluster (`synod quota set`)"
     )
 
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 
 from api.auth.policy.builtin import NAME_ENDINGS, NAMESPACE_ENDINGS
+from cluster.records.batch import share_name
 
 OWNERS_REMEMBERED_MAX = 10_000
 
@@ -38,6 +39,10 @@ class Teams:
             owners = (it for it in self.names() if any(fnmatchcase(name, it + end) for end in NAME_ENDINGS))
             self._owners[name] = min(owners, key=lambda team: ("*" in team, -len(team), team), default="")
         return self._owners[name]
+
+    def cluster_owner(self, cluster: str) -> str:
+        """The same for a cluster, which may be that of a team's Batch environment."""
+        return self.owner(cluster.removesuffix(share_name("")))
 
     def namespace_owner(self, name: str) -> str:
         """The same for a Cloud Map namespace: ``web.internal`` and ``api.web.local`` belong to ``web``."""

@@ -25,6 +25,7 @@ from synod.local.aws import client
 from synod.local.plan import SCHEDULER
 from synod.local.provider import LOCAL_MACHINES_MAX, LocalProvider, confining_runtime
 from synod.local.state import free_ports
+from tests.support.api.tenants import allowing
 from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, Synod
 
@@ -145,6 +146,10 @@ def test_no_team_gets_the_owners_account(synod: Synod, monkeypatch) -> None:
 
         refused = synod("run", "--profile", "early", "--", "true")
         assert refused.code and "no team can own that cluster" in refused.err, refused
+        (home / "ecs.json").write_text(json.dumps(allowing("ecs:*").document))
+        assert synod("user", "create", "wide", "--policy", str(home / "ecs.json")).code == 0
+        refused = synod("run", "--profile", "wide", "--", "true")
+        assert refused.code and "only an administrator" in refused.err, refused
 
         session = boto3.Session(profile_name="ci")
         ecs = stack.enter_context(closing(session.client("ecs", verify=str(cluster.trusted))))
