@@ -32,7 +32,10 @@ from cluster.state import ClusterState
 
 NAMED_MAX = 3
 """Machines that a message names."""
-_NO_AGENT = "this machine runs no agent of their cluster: give it the role worker, and drain it"
+_NO_AGENT = (
+    "this machine runs no agent of their cluster: send their clients to an edge that does, or, if this one"
+    " has no agent at all, give it the role worker in that cluster"
+)
 _NO_SUBNET = "their agent has no --task-subnet that other machines reach"
 _NO_WIREGUARD = "one of the two machines has no WireGuard; `synod status` says why"
 _OBSTACLES = (_NO_AGENT, _NO_SUBNET, _NO_WIREGUARD)

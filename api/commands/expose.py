@@ -55,6 +55,7 @@ from cluster.network.https import (
     without_unused_certificates,
 )
 from cluster.network.targets import balanced_services, group_of_arn, used_groups
+from cluster.network.tunnels import why_unreachable
 from cluster.ops import ServiceNotFound
 from cluster.records import (
     Action,
@@ -256,7 +257,7 @@ async def expose(session: Session, call: Call, view: ServiceView, wish: Exposure
     entries = [each for each in view.service.load_balancers if group_of_arn(each.target_group_arn) != name]
     if len(entries) >= GROUPS_MAX:
         raise invalid(f"service {view.name} is in {GROUPS_MAX} target groups, which is the limit")
-    await check_route(session, call, wish, name)
+    await check_route(session, call, wish, view.cluster, name)
     arn = await add_route(
         session, call, wish, name, port, by_address=at.record.network_mode is NetworkMode.AWSVPC
     )
@@ -314,12 +315,14 @@ def without_rules(listener: Listener, rules: Iterable[Rule]) -> Mutation:
     return Delete(keys.listener(listener.id)) if is_empty else put(without_unused_certificates(listener))
 
 
-async def check_route(session: Session, call: Call, wish: Exposure, group: str) -> None:
-    """Refuse a route to a target group, before anything is created."""
+async def check_route(session: Session, call: Call, wish: Exposure, cluster: str, group: str) -> None:
+    """Refuse a route to the target group of a cluster's service, before anything is created."""
     for route in wish.routes(call.state):
         action = "CreateRule" if _listener(call, route.port) else "CreateListener"
         await _require(session, call, route, action, group)
     _listeners(session, call, wish, group)
+    if group not in call.state.target_groups and (why := why_unreachable(call.state, cluster)):
+        raise Failed(why)
     check_form(wish.health_path or "/", r"/[!-~]{0,1023}", "--health-path")
     if wish.certificate:
         listener = _listener(call, wish.port)

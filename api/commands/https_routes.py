@@ -49,7 +49,7 @@ async def check(session: Session, cluster: str, spec: ProjectSpec, team: str) ->
                 raise Misused(why, 'Give only the container\'s port, as in `ports: ["80"]`.')
     for member, wish in wishes.values():
         await expose.check_route(
-            session, call, wish, _group(session, state, cluster, spec, member, wish, team)
+            session, call, wish, cluster, _group(session, state, cluster, spec, member, wish, team)
         )
     if not state.balancer_processes:
         session.note(expose.NO_BALANCER)

@@ -55,6 +55,7 @@ class NewRoute:
     def __init__(
         self, cluster: str, name: str, team: str, port: int, container_port: int, given: RouteOptions
     ) -> None:
+        self._cluster = cluster
         self._name, self._container_port = name, given.container_port or container_port
         self._wish = expose.Exposure(
             given.port or port,
@@ -79,7 +80,7 @@ class NewRoute:
                 "Install HAProxy and run `synod up` again, or start `synod balancer`. Or leave out --expose."
             )
             raise Rejected(f"no balancer is running, so nothing would serve port {self._wish.port}", hint)
-        await expose.check_route(session, call, self._wish, self._group)
+        await expose.check_route(session, call, self._wish, self._cluster, self._group)
 
     @asynccontextmanager
     async def opened(self, session: Session) -> AsyncIterator[LoadBalancer]:

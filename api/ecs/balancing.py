@@ -10,7 +10,9 @@ from api.core.unenforced import require_accepted
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
 from cluster.network.targets import group_of_arn, used_groups
+from cluster.network.tunnels import why_unreachable
 from cluster.records import LoadBalancer, NetworkMode, TargetType, TaskDefinition
+from cluster.records.balancing import TLS_PROTOCOLS
 from cluster.records.protections import Protection
 from cluster.state import ClusterState
 
@@ -19,6 +21,7 @@ GROUPS_MAX = 5
 
 def check_groups(
     state: ClusterState,
+    cluster: str,
     entries: Sequence[LoadBalancer],
     definition: TaskDefinition,
     known: Sequence[LoadBalancer] = (),
@@ -53,6 +56,8 @@ def check_groups(
                 f"The provided target group {arn} has target type instance, which is incompatible with the"
                 " awsvpc network mode specified in the task definition."
             )
+        if at.record.protocol not in TLS_PROTOCOLS and (why := why_unreachable(state, cluster)):
+            raise invalid(why)
 
 
 def following(entries: Sequence[LoadBalancer], definition: TaskDefinition) -> tuple[LoadBalancer, ...]:

@@ -202,7 +202,7 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
     record = _updated(call, fields)
     _check_pools(call, state, record)
     check_targets(call.get("loadBalancers", []), definition)
-    check_groups(state, record.load_balancers, definition)
+    check_groups(state, cluster_of(call), record.load_balancers, definition)
     if record.deployment_configuration.is_staged:
         check_stageable(state, cluster_of(call), record)
     return replace(record, deployments=(_deployment(call, record, deployment),), tags=tags_of(call))
@@ -346,7 +346,7 @@ def _changed(call: Call, state: ClusterState, view: ServiceView, deployment: str
         if given or call.get("networkConfiguration") or new.launch_type != before.launch_type:
             check_launch(at.record, new.launch_type, fields.get("networkConfiguration"))
         if new.load_balancers != before.load_balancers:
-            check_groups(state, new.load_balancers, at.record, before.load_balancers)
+            check_groups(state, view.cluster, new.load_balancers, at.record, before.load_balancers)
     is_deployed = is_deployed or bool(call.get("forceNewDeployment"))
     if new.deployment_configuration.is_staged and (is_deployed or call.get("deploymentConfiguration")):
         check_stageable(state, view.cluster, new)

@@ -10,7 +10,9 @@ from api.elbv2.lookup import Answer, Call, Decision, changes, group_of
 from cluster import keys
 from cluster.network.shifts import splits_of
 from cluster.network.targets import balanced_services, instance_named, targets_of, used_groups, verdict
+from cluster.network.tunnels import why_unreachable
 from cluster.records import RegisteredTarget, SeenTarget, TargetGroup, TargetState, TargetType
+from cluster.records.balancing import TLS_PROTOCOLS
 from cluster.state import ClusterState
 from journal.offers import Delete, Put
 from journal.util.endpoints import endpoint_of
@@ -50,8 +52,10 @@ def _registered(state: ClusterState, group: TargetGroup) -> set[Named]:
 
 def _check(state: ClusterState, group: TargetGroup, name: str) -> None:
     if group.target_type is TargetType.INSTANCE:
-        if instance_named(state, name) is None:
+        if (view := instance_named(state, name)) is None:
             raise ApiError("InvalidTarget", f"{name[:60]!r} is not the id of a container instance")
+        if group.protocol not in TLS_PROTOCOLS and (why := why_unreachable(state, view.cluster)):
+            raise ApiError("InvalidTarget", why)
         return
     try:
         address = ip_address(name)
