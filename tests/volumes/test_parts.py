@@ -169,12 +169,20 @@ def test_names_of_compose_volumes_do_not_depend_on_other_services() -> None:
         ({"volumes": ["data:/d"], "deploy": {"mode": "global"}}, None, "each machine has its own"),
         ({"volumes": ["data:/d"]}, {"driver_opts": {"type": "nfs"}}, "reachable from every machine"),
         ({"volumes": ["data:/d"]}, {"labels": {"io.synod.pinned": "false"}}, ""),
-        ({"volumes": ["/d"], "deploy": {"replicas": "2"}}, None, "each replica has its own /d"),
     ],
 )
 def test_compose_volumes_that_are_not_pinned_are_named(db: Any, data: Any, note: str) -> None:
     pinned, notes = converted(db, data)
     assert not pinned and note in notes
+
+
+@pytest.mark.parametrize("db", [{"volumes": ["/data"]}, {"image": "redis:8"}])
+def test_replicas_that_would_lose_their_data_are_refused_with_remedies(db: dict[str, Any]) -> None:
+    several = {**db, "deploy": {"replicas": "2"}}
+    with pytest.raises(ValueError, match=r"would lose .*/data .* named volume .* tmpfs .* one replica"):
+        converted(several)
+    for remedy in (db, several | {"volumes": ["data:/data"]}, several | {"volumes": [], "tmpfs": ["/data"]}):
+        converted(remedy)
 
 
 def test_start_first_is_said_not_to_hold_with_a_volume() -> None:

@@ -92,7 +92,7 @@ class Volumes:
 
     def mount_all(self) -> None:
         for draft in self._drafts.values():
-            _tmpfs(draft)
+            in_memory = _tmpfs(draft)
             files = self._grants.give(draft)
             mounts = [
                 *self._of(draft).values(),
@@ -106,8 +106,9 @@ class Volumes:
             draft.set_option(draft.given, "volumes", existing_mounts=existing)
             path = _DATABASES.get(re.split("[:@]", draft.container["image"].rpartition("/")[2])[0])
             is_kept = draft.is_process or host_of(draft, self._drafts).is_single
-            if path and not is_kept and not any(_overlap(path, it.target) for it in mounts):
-                draft.given.note("", f"each replica has its own {path}, and loses it when it is replaced")
+            targets = (*in_memory, *(mount.target for mount in mounts))
+            if path and not is_kept and not any(_overlap(path, target) for target in targets):
+                raise draft.given.refuse("image", _lost(f"its VOLUME in {path}"))
         self._note_host_paths()
         self._pin_host_paths()
         self._keep_together()
@@ -136,8 +137,6 @@ class Volumes:
                     raise given.refuse(
                         "volumes_from", f"the project inherits more than {INHERITED_MAX} mounts"
                     )
-                if mount.volume.get("host") == {}:
-                    raise given.refuse("volumes_from", f"each replica of {name} has its own {target}")
                 found[target] = replace(mount, read_only=mount.read_only or how == "ro")
         for each in given.parts("volumes"):
             if each.choice("type", ("volume", "bind", "tmpfs")) != "tmpfs":
@@ -200,8 +199,7 @@ class Volumes:
         """Return a volume without a name. As in Compose, a service's next container gets its data."""
         own = path_name(f"{draft.name}-{target}")
         if not draft.is_single:
-            given.note("", f"each replica has its own {target}, and loses it when it is replaced")
-            return {"name": own, "host": {}}
+            raise given.refuse("", _lost(target))
         pinned = YES if draft.name in self._lenders else EXCLUSIVE
         return self._pinned(
             anonymous_name(self._project, draft.container_name, target), {PINNED: pinned, REPLACES: own}
@@ -292,6 +290,13 @@ class Volumes:
                         self._drafts[host].volumes.setdefault(name, volume)
 
 
+def _lost(what: str) -> str:
+    return (
+        f"each of several replicas would lose {what} when it is replaced: mount a named volume there, which"
+        " those on one machine share, or a tmpfs for data that may go; or run one replica"
+    )
+
+
 def _device(options: dict[str, str]) -> str:
     """Return the machine's path that a volume's ``driver_opts`` bind; "" if none."""
     return options.get("device", "") if {"bind", "rbind"} & {*options.get("o", "").split(",")} else ""
@@ -327,7 +332,8 @@ def add(volumes: dict[str, dict[str, Any]], volume: dict[str, Any]) -> str:
     return str(volume["name"])
 
 
-def _tmpfs(draft: Draft) -> None:
+def _tmpfs(draft: Draft) -> list[str]:
+    """Give a service its tmpfs mounts, and return their paths."""
     given, found = draft.given, []
     for line in given.texts("tmpfs"):
         path, _, rest = line.partition(":")
@@ -353,6 +359,7 @@ def _tmpfs(draft: Draft) -> None:
             for path, size, options in found
         ]
     )
+    return [path for path, _, _ in found]
 
 
 def _as_folder(path: str) -> str:
