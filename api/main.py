@@ -257,6 +257,7 @@ async def _report_unsafe(live: LiveState, unsafe: list[str]) -> None:
     while True:
         others, accepted = [it for it in unsafe if it not in named], unenforced.accepted(live.state)
         named = [*accepted, *unenforced.kept(live.state), *unsafe_projects(live.state)]
+        named += unenforced.unkept_volumes(live.state)
         unsafe[:] = [*others, *named]
         with trio.move_on_after(UNSAFE_SCAN_S):  # the others read every service
             while unenforced.accepted(live.state) == accepted:  # noqa: ASYNC110

@@ -16,13 +16,14 @@ XML_SERVICES = {"route53", "cloudfront"}
 S3_CONTROL_PATH = "/v20180820/"
 """S3 Control is signed for as S3, but has the errors of other XML services."""
 
+_INSTEAD = {"ecs:ExecuteCommand": " Use `synod exec`."}
 _IN_USER_AGENT = re.compile(r"\bapi/([\w-]{1,40})[#/]")
 """SDKs other than botocore name the service there."""
 
 
 def not_supported(service: str, operation: str) -> str:
     call = f"{shortened(service)}:{shortened(operation)}" if service else shortened(operation)
-    return f"{call} is not supported here."
+    return f"{call} is not supported here.{_INSTEAD.get(call, '')}"
 
 
 def is_from_sdk(request: Request) -> bool:

@@ -48,6 +48,7 @@ from cluster.records import (
     TokenFailure,
     task_of,
 )
+from cluster.records.definitions import PINNED
 from cluster.records.memberships import Membership
 from cluster.state import ClusterState
 from cluster.state.planned import PlannedState
@@ -88,6 +89,13 @@ class Outcome:
 
 
 # -- RunTask --------------------------------------------------------------------------
+
+
+_INSTEAD = {
+    "volumeConfigurations": "In place of configuredAtLaunch, give the definition's volume a"
+    f" dockerVolumeConfiguration with scope shared, autoprovision and the label {PINNED}=true",
+    "vpcLatticeConfigurations": "Use loadBalancers or Service Connect",
+}
 
 
 @acts_on(
@@ -440,13 +448,16 @@ def refuse_unsupported(call: Call) -> None:
     """Refuse what neither a task nor a service can have here."""
     controller = call.get("deploymentController", {}).get("type", "ECS")
     if controller != "ECS":
-        raise unsupported(f"deploymentController {controller} is not supported here.")
+        instead = (
+            "Use the type ECS, whose deploymentConfiguration.strategy can be BLUE_GREEN, CANARY or LINEAR"
+        )
+        raise unsupported(f"deploymentController {controller} is not supported here. {instead}.")
     launch_type = call.get("launchType", "EC2")
     if launch_type not in LAUNCH_TYPES:
         raise unsupported(f"launchType {launch_type} is not supported: tasks run on your own instances.")
-    for name in ("volumeConfigurations", "vpcLatticeConfigurations"):
+    for name, instead in _INSTEAD.items():
         if call.get(name):
-            raise unsupported(f"{name} is not supported here.")
+            raise unsupported(f"{name} is not supported here. {instead}.")
 
 
 def _answer(call: Call, cluster: str, outcome: Outcome) -> Mapping[str, Any]:

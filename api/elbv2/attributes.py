@@ -12,14 +12,13 @@ from api.elbv2 import lookup
 from api.elbv2.actions import check_form
 from api.elbv2.lookup import Answer, Call, Decision, Resource
 from cluster.records import balancing
-from cluster.records.protections import Protection
+from cluster.records.protections import of_attribute
 
 Table = Mapping[str, tuple[str, str | range]]
 """By key: the default, and the form of a value or the numbers that it may be."""
 
 _OFF, _ON, _TEXT = ("false", "true|false"), ("true", "true|false"), ("", "[ -~]{0,1024}")
 _ARNS = "LoadBalancerArn ListenerArn TargetGroupArn"
-_DESYNC = "routing.http.desync_mitigation_mode"
 _WEEK = range(1, 604_801)
 
 
@@ -39,7 +38,7 @@ _APPLICATION: Table = {
     balancing.IDLE_ATTRIBUTE: ("60", range(1, 4_001)),
     "client_keep_alive.seconds": ("3600", range(60, 604_801)),
     "load_balancing.cross_zone.enabled": _ON,
-    _DESYNC: ("defensive", "monitor|defensive|strictest"),
+    "routing.http.desync_mitigation_mode": ("defensive", "monitor|defensive|strictest"),
     balancing.DROP_INVALID_ATTRIBUTE: _OFF,
     "routing.http.preserve_host_header.enabled": _OFF,
     "routing.http.x_amzn_tls_version_and_cipher_suite.enabled": _OFF,
@@ -94,23 +93,6 @@ _HTTP_LISTENER: Table = {balancing.SERVER_ATTRIBUTE: _ON, **dict.fromkeys(balanc
 _TCP_LISTENER: Table = {balancing.TCP_IDLE_ATTRIBUTE: ("350", range(60, 6_001))}
 
 
-_SERVED = {
-    _DESYNC: ("monitor", "defensive"),
-    "preserve_client_ip.enabled": ("false",),
-    "routing.http.x_amzn_tls_version_and_cipher_suite.enabled": ("false",),
-    "routing.http2.enabled": ("true",),
-    "target_group_health.unhealthy_state_routing.minimum_healthy_targets.count": ("1",),
-    "target_group_health.unhealthy_state_routing.minimum_healthy_targets.percentage": ("off",),
-}
-"""The harmless values of attributes that balancers do not read, and that would change a request's result."""
-
-
-def _unenforced(key: str, value: str) -> Protection | None:
-    if key.endswith("_logs.s3.enabled") and value == "true":
-        return Protection.ACCESS_LOGS
-    return None if value in _SERVED.get(key, (value,)) else Protection.BALANCER_ATTRIBUTES
-
-
 def _named(call: Call) -> tuple[Resource, Table]:
     if call.get("TargetGroupArn") is not None:
         group = lookup.group_of(call, call.get("TargetGroupArn"))
@@ -149,7 +131,7 @@ def modify_attributes(call: Call) -> Decision:
             check_form(value, form, key)
         elif not re.fullmatch(r"[0-9]{1,9}", value) or int(value) not in form:
             raise invalid(f"{key} must be between {form[0]} and {form[-1]}")
-        if protection := _unenforced(key, value):
+        if protection := of_attribute(key, value):
             call.unenforced(protection, f"{key}={value}", is_stored=record.attributes.get(key) == value)
     new = replace(record, attributes={**record.attributes, **given})
     if (

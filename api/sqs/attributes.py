@@ -28,14 +28,14 @@ _NUMBERS = {
     "ReceiveMessageWaitTimeSeconds": ("receive_message_wait_time_seconds", 0, WAIT_S_MAX),
     "VisibilityTimeout": ("visibility_timeout", 0, VISIBILITY_S_MAX),
 }
-_FIXED = {"KmsMasterKeyId": "", "KmsDataKeyReusePeriodSeconds": ""}
+KMS_KEY, _KMS_PERIOD = "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds"
+KMS_KEY_CHARACTERS_MAX = 2_048
 _FIXED_OF_FIFO = {"DeduplicationScope": "queue", "FifoThroughputLimit": "perQueue"}
 
 
 def changed(queue: Queue, given: Mapping[str, str]) -> Queue:
     """Return a queue with these attributes. Raises ``ApiError``."""
     fields: dict[str, Any] = {}
-    fixed = _FIXED | _FIXED_OF_FIFO
     for name, text in given.items():
         if name in _NUMBERS:
             field, least, most = _NUMBERS[name]
@@ -58,9 +58,15 @@ def changed(queue: Queue, given: Mapping[str, str]) -> Queue:
             if len(text) > POLICY_CHARACTERS_MAX:
                 raise bad_value(name, f"it has more than {POLICY_CHARACTERS_MAX} characters")
             fields["policy"] = text
-        elif name not in fixed:
+        elif name == KMS_KEY:
+            if len(text) > KMS_KEY_CHARACTERS_MAX:
+                raise bad_value(name, f"it has more than {KMS_KEY_CHARACTERS_MAX} characters")
+            fields["kms_master_key_id"] = text
+        elif name == _KMS_PERIOD:
+            fields["kms_data_key_reuse_period_seconds"] = _number(name, text, 60, 86_400) if text else None
+        elif name not in _FIXED_OF_FIFO:
             raise unknown(name)
-        elif text != fixed[name]:
+        elif text != _FIXED_OF_FIFO[name]:
             raise bad_value(name, f"{text[:60]!r} is not supported")
     return replace(queue, **fields)
 
@@ -88,7 +94,8 @@ def shown(queue: Queue, counts: Counts, arns: Arns) -> dict[str, str]:
         "RedrivePolicy": _compact(redrive) if queue.dead_letter_queue else "",
         "RedriveAllowPolicy": queue.redrive_allow_policy,
         **{name: str(getattr(queue, field)) for name, (field, _, _) in _NUMBERS.items()},
-        **_FIXED,
+        KMS_KEY: queue.kms_master_key_id,
+        _KMS_PERIOD: str(queue.kms_data_key_reuse_period_seconds or ""),
         **(of_fifo if queue.is_fifo else dict.fromkeys(of_fifo, "")),
     }
 

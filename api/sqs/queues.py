@@ -23,6 +23,7 @@ from cluster.keys import NameInvalid
 from cluster.messages import offers
 from cluster.messages.records import QUEUES, TOTAL, Queue, queue_key
 from cluster.offers import together
+from cluster.records.protections import Protection
 from journal.offers import Offer
 
 QUEUES_MAX = 1_000
@@ -127,6 +128,10 @@ async def _check_encryption(call: Call[Arns]) -> None:
 
 
 def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Queue:
+    if key := given.get(attributes.KMS_KEY):
+        present = call.api.queues.by_name.get(queue.name)
+        is_stored = present is not None and present[0].kms_master_key_id == key
+        call.unenforced(Protection.KMS, attributes.KMS_KEY, is_stored=is_stored)
     queue = attributes.changed(queue, given)
     with suppress(ValueError, RecursionError):  # what is not JSON denies everything, and gets a warning
         if mistake := mistake_in(json.loads(given.get("Policy", ""))):

@@ -55,6 +55,9 @@ class Queue(Record):
     maximum_message_size: int = INLINE_BYTES_MAX
     content_based_deduplication: bool = False
     sqs_managed_sse_enabled: bool = False
+    kms_master_key_id: str = ""
+    kms_data_key_reuse_period_seconds: int | None = None
+    """These two are only shown."""
     dead_letter_queue: str = ""
     dead_letter_arn: str = ""
     """As it was given, if with another region or account than the caller's. It is only shown."""

@@ -78,8 +78,9 @@ class Protection(StrEnum):
     FIXED_ADDRESSES = "fixed-addresses", "", "a load balancer has the addresses of the machines that serve it"
     KMS = (
         "kms",
-        "",
-        "there is no KMS; secrets have the cluster's key, and for logs and tasks' files, encrypt the disks",
+        "a queue's `KmsMasterKeyId`",
+        "there is no KMS; secrets, and queues with SqsManagedSseEnabled, have the cluster's key; for logs and"
+        " tasks' files, encrypt the disks",
     )
     MARATHON_SCHEDULING = (
         "marathon-scheduling",
@@ -136,3 +137,21 @@ class Protection(StrEnum):
         "creating a VPC; taking a default route, a gateway or a network ACL's rule away from a subnet",
         "VPCs, subnets and routes neither isolate nor place tasks; use security groups and constraints",
     )
+
+
+_SERVED = {
+    "routing.http.desync_mitigation_mode": ("monitor", "defensive"),
+    "preserve_client_ip.enabled": ("false",),
+    "routing.http.x_amzn_tls_version_and_cipher_suite.enabled": ("false",),
+    "routing.http2.enabled": ("true",),
+    "target_group_health.unhealthy_state_routing.minimum_healthy_targets.count": ("1",),
+    "target_group_health.unhealthy_state_routing.minimum_healthy_targets.percentage": ("off",),
+}
+"""The harmless values of attributes that balancers do not read, and that would change a request's result."""
+
+
+def of_attribute(key: str, value: str) -> Protection | None:
+    """Return what an attribute of a load balancer or a target group asks for, if Synod cannot give it."""
+    if key.endswith("_logs.s3.enabled") and value == "true":
+        return Protection.ACCESS_LOGS
+    return None if value in _SERVED.get(key, (value,)) else Protection.BALANCER_ATTRIBUTES

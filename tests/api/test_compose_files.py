@@ -17,6 +17,7 @@ from cluster.deployments.exposed_secrets import unsafe_projects
 from cluster.fit.demands import NEWER_OPTIONS, OPTIONS
 from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions
 from cluster.records.container_options import File as Copied
+from cluster.status.unenforced import unkept_volumes
 from journal.client import Journal
 from journal.offers import prefix_range
 from journal.security.vault import Vault
@@ -147,6 +148,23 @@ async def test_values_stay_as_long_as_a_release_refers_to_them(tmp_path, autojum
         for user in "bcd":
             await apply(it, keys=f"user: {user}")
         assert not await stored(it, keys.NAMED_SECRETS)
+
+
+async def test_status_names_an_anonymous_volume_that_is_not_kept(tmp_path, autojump_clock):
+    new = member("db")
+
+    def old(project):
+        made = new(project)
+        made["definition"]["volumes"] = [{"name": "db--data", "host": {}}]
+        return made
+
+    async with site(tmp_path) as it:
+        await start(it)
+        await it.apply(old)
+        [warning] = unkept_volumes(it.shared.state)
+        assert "default/shop-db" in warning
+        await it.apply(new)
+        assert not unkept_volumes(it.shared.state)
 
 
 async def test_what_an_earlier_release_stored_is_converted(tmp_path, autojump_clock, monkeypatch):

@@ -43,7 +43,8 @@ def _expression(given: Section, text: str) -> str:
         if re.fullmatch(r"[0-9a-f]{8,31}", value):  # as tables shorten it
             expected = "expected an instance's whole id, from `synod instance list --json`"
             raise given.refuse("constraints", f"node.id: {expected}, got {said(value)}")
-        test = f"ec2InstanceId == {ec2_id_of(match[3])}"
+        # Refusals quote the expression. The first item matches nothing, and shows what the file says.
+        test = f"ec2InstanceId in ['node.id={match[3]}', {ec2_id_of(match[3])}]"
     elif attribute := label[1] if (label := _LABEL.fullmatch(key)) else _ATTRIBUTES.get(key.lower()):
         value = _ARCHITECTURES.get(value, value) if attribute == CPU_ARCHITECTURE else value
         test = f"attribute:{attribute} =~ '(?i){re.sub(r'([.+])', r'[\1]', value)}'"

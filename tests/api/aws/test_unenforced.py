@@ -104,6 +104,10 @@ CONNECT = {"enabled": True, "namespace": "n", "services": [{"portName": "http"}]
 TIMED = {**CONNECT, "services": [{"portName": "http", "timeout": {"perRequestTimeoutSeconds": 1}}]}
 ENCRYPTED = {**CONNECT, "services": [{"portName": "http", "tls": {"issuerCertificateAuthority": {}}}]}
 TARGET_GROUP = f"arn:aws:elasticloadbalancing:{ACCOUNT}:targetgroup/g/1"
+IN_STATUS = {
+    *("access-logs", "app-mesh", "balancer-attributes", "credential-specs", "exec-logs", "kms"),
+    "mount-security",
+}
 CASES = [
     ("access-logs", *attribute("access_logs.s3.enabled", "true")),
     ("account-settings", *twice("ecs:PutAccountSettingDefault", name="fargateFIPSMode", value="enabled")),
@@ -132,6 +136,7 @@ CASES = [
             containerDefinitions=[{**MAIN, "credentialSpecs": ["credentialspec:arn"]}],
         ),
     ),
+    ("kms", *twice("sqs:CreateQueue", QueueName="q", Attributes={"KmsMasterKeyId": "k"})),
     ("exec-logs", *cluster(executeCommandConfiguration={"logging": "OVERRIDE"})),
     (
         "fixed-addresses",
@@ -220,6 +225,9 @@ async def test_refused_until_accepted_and_then_kept(tmp_path, autojump_clock, na
         await app.api.journal.offer(Offer((Delete(Kind.ACCEPTANCE.key(name)),)))
         if again:
             await make(app, *again)
+        if name in IN_STATUS and first[0].startswith(("ecs:", "elbv2:", "batch:")):  # the API's state has it
+            await app.api.live.latest()
+            assert any(it.endswith(f"accept {name}`") for it in unenforced.kept(app.api.live.state))
 
 
 async def test_a_resource_keeps_only_the_value_that_it_has(tmp_path, autojump_clock):

@@ -341,6 +341,7 @@ def test_constraints_choose_machines_as_in_swarm(constraint: str, machines: str)
         for name, own in attributes.items()
     }
     assert "".join(name for name in facts if query.matches(facts[name])) == machines
+    assert "node.id" not in constraint or "node.id=b" in query.text  # which refusals show
 
 
 def test_services_that_must_share_a_machine_share_their_constraints():
@@ -437,7 +438,8 @@ def test_a_tenant_is_refused_options_that_reach_the_machine(keys: str):
         ("network_mode: 'container:x'", "", "web.network_mode: expected bridge"),
         ("pid: 'service:db'", "", "web.pid: expected host"),
         ("volumes_from: ['container:x']", "", "only a service's volumes"),
-        ("volumes_from: [db]", "volumes: [/a], scale: 2", "each replica of db has its own /a"),
+        ("volumes_from: [db]", "volumes: [/a], scale: 2", "several replicas would lose /a"),
+        ("volumes: [/a], deploy: {mode: global}, restart: always", "", "named volume there"),
         ("volumes: [{type: volume, target: /a, volume: {subpath: b}}]", "", "subpath: not supported"),
         ("labels: {io.synod.networks: 'x=y'}", "", "are Synod's own"),
         ("labels: {io.synod.htps: a.example}", "", "did you mean io.synod.https"),

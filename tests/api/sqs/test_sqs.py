@@ -335,7 +335,7 @@ async def test_what_is_wrong_is_refused_by_name(queues, autojump_clock):
             ("GetQueueAttributes", {"AttributeNames": ["Colour"]}, "InvalidAttributeName"),
             ("SetQueueAttributes", {"Attributes": {"DelaySeconds": "²"}}, "DelaySeconds"),
             ("SetQueueAttributes", {"Attributes": {"RedrivePolicy": "[1]"}}, "RedrivePolicy"),
-            ("SetQueueAttributes", {"Attributes": {"KmsMasterKeyId": "k"}}, "not supported"),
+            ("SetQueueAttributes", {"Attributes": {"KmsMasterKeyId": "k"}}, "accept kms"),
         ):
             with pytest.raises(Failed, match=said):
                 await one(operation, **params)
