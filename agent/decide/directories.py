@@ -8,9 +8,10 @@ from dataclasses import replace
 from agent.decide.model import LocalTask
 from cluster.codec import Record, empty_map
 from cluster.records import ContainerStatus, StopCode, TaskStatus
+from cluster.records.tasks import VANISHED
 from journal.util.lazy import dataclass
 
-RESTARTED = "ContainerVanishedError: the machine was restarted before SYNOD_OUTPUT was saved"
+RESTARTED = f"{VANISHED}: the machine was restarted before SYNOD_OUTPUT was saved"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,6 +24,7 @@ class Saved(Record):
     failure: str = ""
     """Why the task has not succeeded, whatever its exit code: ``Name: message``."""
     not_kept: str = ""
+    left_out: str = ""
     lost_inputs: Mapping[str, str] = empty_map()
 
 
@@ -40,6 +42,11 @@ def has_run(status: TaskStatus) -> bool:
     return any(each.runtime_id is not None or each.exit_code is not None for each in status.containers)
 
 
+def has_left_work(status: TaskStatus) -> bool:
+    """Say whether to save the files of a task that has not succeeded. One that makes way runs again."""
+    return has_run(status) and status.stop_code is not StopCode.TERMINATION_NOTICE
+
+
 def with_saved(local: LocalTask, status: TaskStatus, saved: Saved) -> TaskStatus:
     """Return the status to report."""
     if saved is NOTHING_SAVED:
@@ -50,6 +57,7 @@ def with_saved(local: LocalTask, status: TaskStatus, saved: Saved) -> TaskStatus
         output_copy=saved.output_copy,
         checkpoint_bytes=saved.checkpoint_bytes or None,
         not_kept=saved.not_kept,
+        left_out=saved.left_out,
         lost_inputs=saved.lost_inputs if status.stop_code is StopCode.TASK_FAILED_TO_START else {},
     )
     if not saved.failure:
@@ -58,8 +66,8 @@ def with_saved(local: LocalTask, status: TaskStatus, saved: Saved) -> TaskStatus
 
     def failed(container: ContainerStatus) -> ContainerStatus:
         is_affected = container.name in essential and not container.reason
-        if is_affected and saved.failure == RESTARTED:
-            return replace(container, reason=RESTARTED, exit_code=None)
+        if is_affected and saved.failure.startswith(VANISHED):
+            return replace(container, reason=saved.failure, exit_code=None)
         return replace(container, reason=saved.failure) if is_affected else container
 
     is_cause = status.stop_code is StopCode.ESSENTIAL_CONTAINER_EXITED and may_have_succeeded(local, status)

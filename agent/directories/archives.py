@@ -44,6 +44,10 @@ class TooLarge(Invalid):
     """Its files have more bytes than the limit."""
 
 
+def over(bytes_max: int) -> str:
+    return f"is over {bytes_max / MIB:g} MiB (synod agent --job-directory-mib)"
+
+
 class _Rules:
     """Checks the entries of one archive, in their order."""
 
@@ -72,7 +76,7 @@ class _Rules:
         self._kinds[name] = member.type
         self._size += max(member.size, 0)
         if self._size > self._bytes_max:
-            raise TooLarge(f"is over {self._bytes_max / MIB:g} MiB (synod agent --job-directory-mib)")
+            raise TooLarge(over(self._bytes_max))
         if len(self._kinds) > ENTRIES_MAX + 1:
             raise Invalid(f"has more than {ENTRIES_MAX} files, directories and links")
 

@@ -86,11 +86,11 @@ class FileProvider:
         check_room(home, sum(on_disk(entry.size) for entry in manifest.entries))
 
         def unpack() -> None:
-            if task.script is not None:
-                (home / SENT).write_bytes(manifest.packed)
+            (home / SENT).write_bytes(manifest.packed)
             # An image's entry point may change to any user.
             top_mode = 0o755 if local.is_process else 0o777
             self._keeper.bundles.unpack(name.team, manifest, home / FILES, modes, top_mode)
+            (home / SENT).touch()
 
         await trio.to_thread.run_sync(unpack, limiter=self._threads)
 

@@ -15,15 +15,25 @@ from contextlib import suppress
 from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
+from tarfile import TarError
 from typing import IO
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, may_have_succeeded, with_saved
+from agent.decide.directories import (
+    NOTHING_SAVED,
+    RESTARTED,
+    Saved,
+    has_left_work,
+    has_run,
+    may_have_succeeded,
+    with_saved,
+)
 from agent.decide.disk import BYTES, claim_bytes
 from agent.decide.model import LocalTask
 from agent.directories.archives import MIB, Invalid, TooLarge, Tree, as_array, pack_trees
+from agent.directories.containers import copy_out, writes_to_container
 from agent.directories.copies import CopySender
 from agent.directories.fetcher import Fetcher, Lost
 from agent.directories.files import FileProvider
@@ -32,7 +42,8 @@ from agent.directories.running import RunningCheckpoints
 from agent.directories.shared import SharedStore
 from agent.directories.sources import JobGone, Sources
 from agent.directories.store import Full, LocalStore
-from agent.directories.written import listed, written_in, written_trees
+from agent.directories.written import Written, find_written, listed, listed_left_out, written_in
+from agent.docker.api import DockerApi, DockerAway, DockerError, DockerTimeout
 from agent.host.job_access import mark_due
 from agent.host.job_directories import (
     BOOT,
@@ -54,7 +65,7 @@ from agent.store.manifest import StoreError
 from agent.supervisor import write_json
 from cluster.codec import RecordInvalid
 from cluster.records import StopCode, TaskStatus
-from cluster.records.tasks import JobTask
+from cluster.records.tasks import VANISHED, JobTask
 from cluster.syntax import index_sets
 from journal.util.files import exists, is_dir, sync_path
 from journal.util.lazy import dataclass
@@ -62,6 +73,7 @@ from journal.util.lazy import dataclass
 SAVED = "saved.json"
 THREADS = 4
 FAILED = "ResourceInitializationError: "
+NOT_SAVED = "JobDirectoryError: "
 STOPPED = FAILED + "the task was stopped while its data was fetched"
 SAVE_TRIES_MAX = 20
 """The disk's free room is only estimated, so room may be made for a save that never fits."""
@@ -99,6 +111,7 @@ class DirectoryKeeper:
     """Hears of a task for which ``finish`` has a status now."""
     nursery: trio.Nursery
     log: FilteringBoundLogger
+    engine: DockerApi | None = None
     files: FileProvider | None = None
     running: RunningCheckpoints | None = None
     copies: CopySender | None = None
@@ -243,6 +256,7 @@ class DirectoryKeeper:
             checkpoints.unlink(local, home)
             is_idle = not local.needs_data and not any(_has_entries(f"{home}/{it}") for it in Content)
             is_idle = is_idle and not (has_files(local, home) or written_in(local, home))
+            is_idle = is_idle and not (self.engine is not None and writes_to_container(local))
             if is_idle and not os.path.lexists(f"{home}/{SAVED}"):
                 self._saved[local.id] = _before_saving(local, status, home)
             else:
@@ -265,9 +279,9 @@ class DirectoryKeeper:
             if has_run(status) and _has_entries(f"{home}/{CHECKPOINT}"):
                 saved = await self._save(local, Content.CHECKPOINT, [_tree(local, home / CHECKPOINT)], saved)
             if may_have_succeeded(local, status) and not saved.failure:
-                saved = await self._save_output(local, home, saved)
-            elif has_run(status):
-                saved = await self._note_written(local, home, saved)
+                saved = await self._save_output(local, home, saved, may_evict=True)
+            elif has_left_work(status) and is_of_this_boot(home):
+                saved = await self._save_failed(local, home, saved)
             try:
                 if saved != NOTHING_SAVED:
                     await self._in_thread(partial(_write, home, saved))
@@ -284,51 +298,62 @@ class DirectoryKeeper:
     def _uncopied_result(self, local: LocalTask, status: TaskStatus, saved: Saved) -> Archive | None:
         """The copy is not written down: an agent that restarts before its report sends it again."""
         task, has_exited = local.task.job, status.stop_code is StopCode.ESSENTIAL_CONTAINER_EXITED
-        if task is None or not (task.is_result and has_exited and saved.output_bytes):
+        has_succeeded = has_exited and may_have_succeeded(local, status) and not saved.failure
+        if task is None or not (task.is_result and has_succeeded and saved.output_bytes):
             return None
         archive = Archive(task.job, task.step, task.index, task.attempt, Content.OUTPUT)
         return archive if self.store.find(archive, saved.output_bytes) else None  # or it is shared
 
-    async def _save_output(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
+    async def _save_output(self, local: LocalTask, home: Path, saved: Saved, *, may_evict: bool) -> Saved:
         """Save a task's output with what it wrote in its private working directory.
 
-        That stands in for an empty output only in a result: a later step would take it for its input.
+        What is in a tagged directory may be a mere cache, so it never makes the save fail.
         """
-        is_result = local.task.job is not None and local.task.job.is_result
+        limit = min(claim_bytes(local, []) or self.bytes_max, self.bytes_max)
         try:
-            trees = await self._written(local, home)
-            if _has_entries(f"{home}/{OUTPUT}"):
-                trees.insert(0, _tree(local, home / OUTPUT))
-            elif trees and not is_result:
-                (home / OUTPUT).mkdir(exist_ok=True)  # the task may have removed it
-                trees.insert(0, _tree(local, home / OUTPUT))
-        except (OSError, StoreError) as error:
-            return replace(
-                saved, failure=f"JobDirectoryError: its working directory cannot be read: {_text(error)}"
-            )
-        return await self._save(local, Content.OUTPUT, trees, saved) if trees else saved
+            in_container = []
+            if self.engine is not None and writes_to_container(local):
+                in_container = await copy_out(self.engine, local, home, self.bytes_max)
+            for spare_bytes in (limit // 2, 0):
+                written = await self._written(local, home, spare_bytes)
+                trees = _with_output(local, home, written.trees)
+                tried = await self._save(local, Content.OUTPUT, trees, saved, may_evict) if trees else saved
+                if not (tried.failure and written.has_caches):
+                    break
+        except (DockerAway, DockerTimeout) as error:
+            return replace(saved, failure=f"{VANISHED}: what it wrote cannot be read: {_text(error)}")
+        except TooLarge as error:
+            why = f"what it wrote in its working directory {error}; write scratch files to $TMPDIR"
+            return replace(saved, failure=NOT_SAVED + why)
+        except (OSError, StoreError, DockerError, NoRoom, ValueError, OverflowError, TarError) as error:
+            return replace(saved, failure=f"{NOT_SAVED}its working directory cannot be read: {_text(error)}")
+        return replace(tried, left_out=listed_left_out([*written.left_out, *in_container]))
 
-    async def _note_written(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
-        """Name what a task that failed has written."""
-        with suppress(OSError, StoreError):
-            if trees := await self._written(local, home):
-                why = "after a failure only $SYNOD_CHECKPOINT is kept"
-                return replace(saved, not_kept=f"what it wrote there is lost ({listed(trees)}): {why}")
-        return saved
+    async def _save_failed(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
+        """Save what a task that failed has left. That neither hides why it failed, nor displaces results."""
+        tried = await self._save_output(local, home, NOTHING_SAVED, may_evict=False)
+        why = tried.failure.partition(": ")[2]
+        not_kept = why and f"its files are not kept: {why}"
+        return replace(saved, output_bytes=tried.output_bytes, left_out=tried.left_out, not_kept=not_kept)
 
-    async def _written(self, local: LocalTask, home: Path) -> list[Tree]:
+    async def _written(self, local: LocalTask, home: Path, spare_bytes: int) -> Written:
         if not written_in(local, home):
-            return []
-        return await self._in_thread(partial(written_trees, local, home, trio.from_thread.check_cancelled))
+            return Written([], [], has_caches=False)
+        tick = trio.from_thread.check_cancelled
+        return await self._in_thread(partial(find_written, local, home, tick, spare_bytes))
 
-    async def _save(self, local: LocalTask, content: Content, trees: Sequence[Tree], saved: Saved) -> Saved:
+    async def _save(
+        self, local: LocalTask, content: Content, trees: Sequence[Tree], saved: Saved, may_evict: bool = True
+    ) -> Saved:
         task = local.task.job
         assert task is not None
         archive = Archive(task.job, task.step, task.index, task.attempt, content)
         claim = claim_bytes(local, [])
         is_claim_less = content is Content.OUTPUT and 0 < claim < self.bytes_max
         try:
-            size = await self._store(archive, trees, local, claim if is_claim_less else self.bytes_max)
+            size = await self._store(
+                archive, trees, local, claim if is_claim_less else self.bytes_max, may_evict
+            )
         except TooLarge as error:  # a short task can end before its claim is first checked
             why = f"is over the task's disk limit of {BYTES.shown(claim)}" if is_claim_less else str(error)
         except Invalid as error:
@@ -342,9 +367,16 @@ class DirectoryKeeper:
             why += (
                 f". It includes what the task wrote in its working directory ({names}); delete scratch files"
             )
-        return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
+        return replace(saved, failure=saved.failure or f"{NOT_SAVED}{VARIABLES[content]} {why}")
 
-    async def _store(self, archive: Archive, trees: Sequence[Tree], local: LocalTask, bytes_max: int) -> int:
+    async def _store(
+        self,
+        archive: Archive,
+        trees: Sequence[Tree],
+        local: LocalTask,
+        bytes_max: int,
+        may_evict: bool = True,
+    ) -> int:
         directory = trees[0].directory
         packing = partial(pack_trees, trees, tick=trio.from_thread.check_cancelled)
         write = partial(packing, bytes_max=bytes_max)
@@ -360,7 +392,7 @@ class DirectoryKeeper:
         except (Full, OverQuota) as error:
             refusal = error
         async with self._making_room:  # or all that wait would count on the same room
-            for _ in range(SAVE_TRIES_MAX):
+            for _ in range(SAVE_TRIES_MAX if may_evict else 0):
                 size, is_full = refusal.size, isinstance(refusal, Full)
                 if not await (self.make_room(size, owner.team) if is_full else self.free_quota(owner, size)):
                     break
@@ -377,6 +409,16 @@ class DirectoryKeeper:
 
 def _tree(local: LocalTask, directory: Path) -> Tree:
     return Tree(directory, checkpoints.aliases_of(local, directory.name))
+
+
+def _with_output(local: LocalTask, home: Path, written: Sequence[Tree]) -> list[Tree]:
+    """What it wrote stands in for an empty output only in a result: a later step would take it as input."""
+    is_result = local.task.job is not None and local.task.job.is_result
+    if not _has_entries(f"{home}/{OUTPUT}"):
+        if is_result or not written:
+            return [*written]
+        (home / OUTPUT).mkdir(exist_ok=True)  # the task may have removed it
+    return [_tree(local, home / OUTPUT), *written]
 
 
 def _pack_if_room(

@@ -18,6 +18,8 @@ BATCH_ARCHIVES_MAX = 500
 """Of one request."""
 WRITTEN = ".written"
 """In an output, what its task wrote elsewhere: hidden from a step that reads ``$SYNOD_INPUTS/STEP/*``."""
+FAILED = ".failed-"
+"""Between the step and the attempt, in the directory for what that left without succeeding."""
 
 
 class Content(StrEnum):
@@ -107,6 +109,12 @@ def outputs(job: str, attempts: Iterable[Attempt]) -> list[Source]:
     return [_source(job, each, Content.OUTPUT) for each in newest.values() if each.output_bytes]
 
 
+def failed_outputs(job: str, attempts: Iterable[Attempt]) -> list[Source]:
+    """Return what each task last left without succeeding, unless it has succeeded since. It is no input."""
+    newest = {each.index: each for each in attempts if each.output_bytes or each.outcome is Outcome.SUCCEEDED}
+    return [_source(job, it, Content.OUTPUT) for it in newest.values() if it.outcome is not Outcome.SUCCEEDED]
+
+
 def checkpoints(job: str, attempts: Iterable[Attempt]) -> list[Source]:
     """Return each task's newest checkpoint. ``attempts``: by index and number."""
     newest = {each.index: each for each in attempts if each.checkpoint_bytes}
@@ -132,8 +140,8 @@ def is_obsolete(archive: Archive, attempts: Sequence[Attempt]) -> bool:
     """Say whether an archive can never count again, by the ended attempts of its task."""
     if all(each.number != archive.number for each in attempts):
         return False  # its outcome is not recorded yet
-    counting = (outputs if archive.content is Content.OUTPUT else checkpoints)(archive.job, attempts)
-    return all(each.archive != archive for each in counting)
+    kinds = (outputs, failed_outputs) if archive.content is Content.OUTPUT else (checkpoints,)
+    return all(each.archive != archive for kind in kinds for each in kind(archive.job, attempts))
 
 
 def is_needed(request: ArchiveRequest, reader: Attempt, step: Step) -> bool:
@@ -161,9 +169,10 @@ def is_output_of(request: ArchiveRequest, attempt: Attempt) -> bool:
     return [archive for archive, _size in request.archives()] == [own]
 
 
-def place_of(archive: Archive, count: int) -> str:
+def place_of(archive: Archive, count: int, *, has_failed: bool = False) -> str:
     """Return the directory of an output, as a fetch names it. ``count``: of its step's tasks."""
-    return archive.step if count == 1 else f"{archive.step}/{archive.task_index}"
+    top = f"{archive.step}{FAILED}{archive.number}" if has_failed else archive.step
+    return top if count == 1 else f"{top}/{archive.task_index}"
 
 
 def is_array_of_one(step: Step) -> bool:

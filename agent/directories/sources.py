@@ -11,6 +11,7 @@ from agent.directories.model import (
     Place,
     Source,
     checkpoints,
+    failed_outputs,
     is_array_of_one,
     outputs,
     place_of,
@@ -98,12 +99,15 @@ class Sources:
             return read.sources
 
 
-async def step_outputs(journal: Journal, cluster: str, job: str, step: str, indexes: range) -> list[Source]:
+async def step_outputs(
+    journal: Journal, cluster: str, job: str, step: str, indexes: range, *, of_failed: bool = False
+) -> list[Source]:
     """Return the outputs of some tasks of a step. Raises ``JournalError``."""
     sources = []
     for start in range(0, len(indexes), PAGE_TASKS):
         page = indexes[start : start + PAGE_TASKS]
-        sources += outputs(job, await ended_attempts(journal, cluster, job, step, page))
+        attempts = await ended_attempts(journal, cluster, job, step, page)
+        sources += (failed_outputs if of_failed else outputs)(job, attempts)
     return sources
 
 

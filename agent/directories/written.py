@@ -1,7 +1,7 @@
 """Finds the results that a task wrote to its private working directory.
 
 A script that writes its results beside itself expects them to stay. If it runs in a copy of the job's files,
-or else in an empty directory, what is new there becomes its output. If that cannot be, the task fails.
+in an empty directory or in a container, what is new there becomes its output. If that cannot be, it fails.
 """
 
 from __future__ import annotations
@@ -9,80 +9,125 @@ from __future__ import annotations
 import hashlib
 import os
 import stat
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
+from typing import NamedTuple
 
+from agent.decide.container_files import ENVIRONMENT_MARKS
 from agent.decide.model import LocalTask
 from agent.directories.archives import Tree, link_within
 from agent.host.job_directories import FILES, OUTPUT
 from agent.host.trees import entries, is_local
 from agent.process.checkpoints import aliases_of
-from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, Type, shown
+from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, Type, on_disk, shown
+from journal.util.files import exists
 
 NAMES_SHOWN = 3
+LEFT_OUT_SHOWN = 8
 SENT = "files.list"
-"""In a task's home: the manifest of its copy."""
+"""In a task's home: the manifest of its copy, last touched when that was complete."""
+OF_CONTAINER = "container"
+"""In a task's home: what its container wrote."""
+
+
+class Written(NamedTuple):
+    trees: list[Tree]
+    left_out: list[str]
+    has_caches: bool
+    """Whether the trees have a part of a tagged directory."""
 
 
 def written_in(local: LocalTask, home: Path) -> list[Path]:
     """Return the directories that may have a stopped task's results. It is quick."""
-    task = local.task.job
-    if task is None or task.script is None:
+    if (task := local.task.job) is None:
         return []
-    directories = [home / FILES] if os.access(f"{home}/{SENT}", os.F_OK) else []
+    directories = [home / name for name in (FILES, OF_CONTAINER) if os.access(f"{home}/{name}", os.F_OK)]
     with suppress(OSError), os.scandir(work := home.parent / local.containers[0].name / "work") as listing:
-        directories += [work] * any(not _is_own(file.name, task.script, has_copy=False) for file in listing)
+        directories += [work] * any(file.name != task.script for file in listing)
     return directories
 
 
-def written_trees(local: LocalTask, home: Path, tick: Callable[[], None]) -> list[Tree]:
+def find_written(local: LocalTask, home: Path, tick: Callable[[], None], spare_bytes: int = 0) -> Written:
     """Return what a task wrote, but for files that it has also put in its output.
 
-    Blocks; raises ``OSError`` and ``StoreError``.
+    ``spare_bytes``: for what is in tagged directories. Blocks; raises ``OSError`` and ``StoreError``.
     """
     assert local.task.job is not None
     directories, script = written_in(local, home), local.task.job.script or ""
     trees = [Tree(top, aliases_of(local, FILES) if top.name == FILES else ()) for top in directories]
-    new = [_new_paths(tree, script, tick) for tree in trees]
+    searches = [_Search(tree, script, tick, spare_bytes) for tree in trees]
+    new = [search.new_paths() for search in searches]
     written = [f"{tree.directory}/{path}" for tree, paths in zip(trees, new, strict=True) for path in paths]
     copied = _copied(written, f"{home}/{OUTPUT}", tick) if written else set()
     trees = [
         tree._replace(only=_with_parents(it for it in paths if f"{tree.directory}/{it}" not in copied))
         for tree, paths in zip(trees, new, strict=True)
     ]
-    return [tree for tree in trees if tree.only]
+    left_out = [path for search in searches for path in search.left_out]
+    return Written([tree for tree in trees if tree.only], left_out, any(it.has_caches for it in searches))
 
 
-def _is_own(path: str, script: str, *, has_copy: bool) -> bool:
-    """A task's own directory may be its ``HOME`` too, in which programs hide caches and credentials."""
-    return path == script or (path.startswith(".") and not has_copy)
+class _Search:
+    """Of one directory. All of a copy without a manifest is new: a sandbox's, or one that 1.1.0 made."""
 
+    def __init__(self, tree: Tree, script: str, tick: Callable[[], None], spare_bytes: int) -> None:
+        self._tree, self._script, self._tick, self._spare_bytes = tree, script, tick, spare_bytes
+        self._sent, self._sent_at = dict[str, Entry](), 0
+        self._is_home = tree.directory.name != FILES
+        """Whether it may be the task's ``HOME`` too, in which programs hide caches and credentials."""
+        self.left_out, self.has_caches = list[str](), False
+        if not self._is_home and exists(sent := tree.directory.with_name(SENT)):
+            self._sent = {os.fsdecode(it.path): it for it in Manifest.unpack(sent.read_bytes()).entries}
+            self._sent_at = sent.stat().st_mtime_ns
 
-def _new_paths(tree: Tree, script: str, tick: Callable[[], None]) -> list[str]:
-    """Return what is new and worth saving. It ends early only with too much to save, even without copies."""
-    top, has_copy = tree.directory, tree.directory.name == FILES
-    manifest = Manifest.unpack(top.with_name(SENT).read_bytes()).entries if has_copy else ()
-    sent = {os.fsdecode(entry.path): entry for entry in manifest}
-    written, due = list[str](), [""]
-    while due and len(written) <= 2 * ENTRIES_MAX:
-        with os.scandir(top / (parent := due.pop())) as listing:
-            for file in listing:
-                tick()
-                path = parent + file.name
-                if _is_own(path, script, has_copy=has_copy):
-                    continue
-                if file.is_dir(follow_symlinks=False):
-                    if is_local(file.path):
+    def new_paths(self) -> list[str]:
+        """Return what is worth saving. It ends early only with too much to save, even without copies."""
+        caches: list[str] = []
+        written = [path for path, _ in islice(self._walk([""], caches), 2 * ENTRIES_MAX + 1)]
+        if not caches:
+            return written
+        size, cached = 0, list[str]()
+        for path, facts in self._walk([f"{cache}/" for cache in caches], None):
+            if (size := size + on_disk(facts.st_size)) > self._spare_bytes or 2 * len(cached) >= ENTRIES_MAX:
+                self.left_out[:0] = [f"a part of {cache}" if cached else cache for cache in caches]
+                break
+            cached.append(path)
+        self.has_caches = bool(cached)
+        return written + cached
+
+    def _walk(self, tops: list[str], caches: list[str] | None) -> Iterator[tuple[str, os.stat_result]]:
+        """Yield what is new, level by level. ``caches``: takes the tagged directories, instead."""
+        top, due = self._tree.directory, deque(tops)
+        while due:
+            with os.scandir(top / (parent := due.popleft())) as listing:
+                for file in listing:
+                    self._tick()
+                    if (path := parent + file.name) == self._script:
                         continue
-                    due.append(f"{path}/")
-                elif file.is_symlink() and link_within(top, tree.aliases, path, os.readlink(file)) is None:  # noqa: PTH115
-                    continue
-                if _is_new(file, sent.get(path)):
-                    written.append(path)
-    return written
+                    if self._is_left_out(path, file):
+                        self.left_out.append(path)
+                        continue
+                    if file.is_dir(follow_symlinks=False):
+                        if caches is not None and is_local(file.path):
+                            caches.append(path)
+                            continue
+                        due.append(f"{path}/")
+                    if _is_new(file, self._sent.get(path), self._sent_at):
+                        yield path, file.stat(follow_symlinks=False)
+
+    def _is_left_out(self, path: str, file: os.DirEntry[str]) -> bool:
+        if self._is_home and path.startswith("."):
+            return True
+        if file.is_dir(follow_symlinks=False):
+            return (
+                is_local(file.path) if file.name.startswith(".") else is_local(file.path, ENVIRONMENT_MARKS)
+            )
+        if file.is_symlink():
+            return link_within(self._tree.directory, self._tree.aliases, path, os.readlink(file)) is None  # noqa: PTH115
+        return not file.is_file()
 
 
 def _with_parents(paths: Iterable[str]) -> set[str]:
@@ -97,10 +142,20 @@ def _with_parents(paths: Iterable[str]) -> set[str]:
 def listed(trees: Sequence[Tree]) -> str:
     """Return the first names of what a task wrote."""
     paths = {path for tree in trees for path in tree.only or ()}
-    names = sorted(paths - {path.rpartition("/")[0] for path in paths})
-    first = ", ".join(shown(os.fsencode(name[-60:])) for name in names[:NAMES_SHOWN])
-    more = f" and {len(names) - NAMES_SHOWN:,} more" if len(names) > NAMES_SHOWN else ""
-    return first + more
+    return _first(sorted(paths - {path.rpartition("/")[0] for path in paths}), NAMES_SHOWN)
+
+
+def listed_left_out(paths: Iterable[str]) -> str:
+    """Return the first names, with those last that are least likely to be missed."""
+    ranked = sorted(
+        {*paths}, key=lambda path: (path.endswith("__pycache__"), path.startswith((".", "/")), path)
+    )
+    return _first(ranked, LEFT_OUT_SHOWN)
+
+
+def _first(names: Sequence[str], most: int) -> str:
+    first = ", ".join(shown(os.fsencode(name[-60:])) for name in names[:most])
+    return first + (f" and {len(names) - most:,} more" if len(names) > most else "")
 
 
 def _copied(written: Sequence[str], output: str, tick: Callable[[], None]) -> set[str]:
@@ -149,11 +204,12 @@ def _digest(path: str) -> bytes:
         return hashlib.file_digest(file, "sha256").digest()
 
 
-def _is_new(file: os.DirEntry[str], sent: Entry | None) -> bool:
+def _is_new(file: os.DirEntry[str], sent: Entry | None, sent_at: int) -> bool:
     facts = file.stat(follow_symlinks=False)
     if stat.S_ISDIR(facts.st_mode):
         return sent is None or sent.type is not Type.DIRECTORY
     if stat.S_ISLNK(facts.st_mode):
         return sent is None or sent.content != os.fsencode(os.readlink(file))  # noqa: PTH115
-    is_same = sent is not None and (sent.size, sent.modified_at) == (facts.st_size, facts.st_mtime)
-    return stat.S_ISREG(facts.st_mode) and not is_same
+    if sent is None or (sent.size, sent.modified_at) != (facts.st_size, facts.st_mtime):
+        return True
+    return facts.st_ctime_ns >= sent_at and _digest(file.path) != sent.content

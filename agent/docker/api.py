@@ -48,6 +48,7 @@ UNPACK_S_MAX = 3600.0
 """While it unpacks, an engine may say nothing: a large layer takes a slow disk minutes."""
 _PART_OF_NAME = re.compile(r"[\w\[][\w.:@+\]-]*", re.ASCII)
 """Between the slashes of an image's name. Anything else would make its path that of another call."""
+_DELETED = 2
 _UNPACKS = "Extracting"
 _IS_HERE = ("Download complete", "Verifying Checksum", "Pull complete", "Already exists", _UNPACKS)
 DETACH_KEYS = "ctrl-^,ctrl-^,ctrl-^,ctrl-@"
@@ -258,6 +259,11 @@ class DockerApi(trio.abc.AsyncResource):
         """Return the size of a container's writable layer. The engine walks all of it for that."""
         body = await self._send("GET", f"/containers/{container}/json", params={"size": "1"}, absent_ok=True)
         return max(int(json.loads(body or b"{}").get("SizeRw") or 0), 0)
+
+    async def changes(self, container: str) -> list[str]:
+        """Return the paths that a container created or changed, outside of its mounts."""
+        found = await self._get(f"/containers/{container}/changes", limit_s=CREATE_S_MAX)
+        return [each["Path"] for each in found or () if each["Kind"] != _DELETED]
 
     async def create(self, name: str, config: Mapping[str, Any]) -> str:
         """Create a container; return its id. Refused with 409 where the name is taken."""

@@ -89,6 +89,8 @@ class Sandboxes:
         if self._lacks:
             raise Unfit(f"this instance cannot provide a sandbox: {self._lacks}")
         image = (await self._api.image(config["Image"]) or {}).get("Config") or {}
+        if job_directories.starts_empty(local) and image.get("WorkingDir") in (None, "", SCRATCH):
+            config = {**config, "WorkingDir": f"{job_directories.IN_CONTAINER}/{job_directories.FILES}"}
         memory = memory_mib(local.definition, local.task.overrides)
         return locked_down(config, image, limits, memory, user_of(local.id), has_gvisor=self._has_gvisor)
 

@@ -101,6 +101,7 @@ class JobDirectories(Feature):
             finished=agent.look_at,
             nursery=context.nursery,
             log=log,
+            engine=context.engine,
             files=self._files,
             running=self._running,
             copies=copies.CopySender(keeper=bundles, store=local, log=log),

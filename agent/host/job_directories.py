@@ -62,11 +62,19 @@ def create(local: LocalTask, task_folder: Path) -> dict[str, str]:
         return {}
     home = create_home(task_folder)
     paths = {name: f"{home}/{name}" for name in (CHECKPOINT, OUTPUT, INPUTS)}
+    paths |= {FILES: f"{home}/{FILES}"} if starts_empty(local) else {}
     for name, path in paths.items():
         with suppress(FileExistsError):
             os.mkdir(path)  # noqa: PTH102
             os.chmod(path, 0o555 if name == INPUTS else 0o777)  # noqa: PTH101
     return paths | ({FILES: f"{home}/{FILES}"} if has_files(local, home) else {})
+
+
+def starts_empty(local: LocalTask) -> bool:
+    """Say whether a task gets an empty ``FILES`` to start in: a sandbox's ``/tmp`` is gone when it stops."""
+    if local.definition.sandbox is None or local.task.job is None or not local.has_directories:
+        return False
+    return not (local.task.job.files or local.containers[0].working_directory)
 
 
 def has_files(local: LocalTask, home: Path) -> bool:

@@ -10,17 +10,17 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
+from agent.decide.container_files import CACHE_TAG, ENVIRONMENT_MARKS
 from journal.util.files import is_dir, is_symlink
 
 BLOCK_BYTES = 512
 """The unit of ``st_blocks``."""
 FEW_ENTRIES, FEW_BYTES = 200, 64 << 20
-_LOCAL_MARKS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
 
 
-def is_local(directory: str) -> bool:
+def is_local(directory: str, marks: Collection[str] = (*ENVIRONMENT_MARKS, CACHE_TAG)) -> bool:
     """Say whether a directory is a cache or a virtual environment, and so of no use on another machine."""
-    is_marked = (os.path.lexists(f"{directory}/{mark}") for mark in _LOCAL_MARKS)
+    is_marked = (os.path.lexists(f"{directory}/{mark}") for mark in marks)
     return directory.endswith("/__pycache__") or any(is_marked)
 
 

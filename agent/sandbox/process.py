@@ -15,6 +15,7 @@ from typing import Any
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.host.cgroups import Cgroups, Group
+from agent.host.job_directories import FILES, IN_CONTAINER, starts_empty
 from agent.host.size import read_or_empty
 from agent.sandbox import bubblewrap, seccomp
 from agent.sandbox.limits import SCRATCH, read_verdict
@@ -56,7 +57,7 @@ def guarded(
         base,
         group,
         user=user_of(local.id),
-        cwd=container.working_directory or SCRATCH,
+        cwd=container.working_directory or (f"{IN_CONTAINER}/{FILES}" if starts_empty(local) else SCRATCH),
         mounts=mounts,
         hidden=[str(agent_folder)] if is_visible else [],
     )

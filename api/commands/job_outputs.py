@@ -24,6 +24,8 @@ from journal.util.lazy import dataclass
 
 PART_BYTES = 192 * 1024
 LISTED_AT_ONCE = 500
+LEFT_OUT_MAX = 20
+"""Steps."""
 SCANS_MAX = 20
 """More steps are read in one pass over the job's attempts, if most of those are wanted."""
 STAND_INS_MAX = 2
@@ -40,12 +42,14 @@ async def get_job_outputs(
     more_index: tuple[int, ...] = (),
     only_list: bool = False,
     skip: Mapping[str, str] | None = None,
+    with_failed: bool = False,
 ) -> Json:
     """Send each output's archive, as ``data`` in Base64, or the ``trouble`` with it.
 
     With ``only_list``, send pages of ``outputs`` instead: the attempt that made each, by its place; and
-    return how many of the tasks are ``unfinished``, and what was ``not_kept``.
-    ``skip``: by step, the tasks whose outputs the caller has, as ``cluster.syntax.index_sets``.
+    return how many of the tasks are ``unfinished``, and what was ``not_kept`` or ``left_out``. Pages of
+    ``failed`` list what failed and cancelled tasks left, which is sent only ``with_failed``.
+    ``skip``: by the top of their places, the tasks whose outputs the caller has, as ``index_sets``.
     """
     view = await shown_job(session, cluster, job)
     await session.narrow(cluster, lambda excerpt: excerpt.add_results(view.id))
@@ -56,15 +60,16 @@ async def get_job_outputs(
     # Read first: then the newest success of each of these tasks is the one that counts.
     succeeded = {each.name: view.progress(each.name).succeeded for each, _ in steps}
     lacking = _lacking(view, steps)
+    if problem := next(filter(None, (index_sets.problem(skip=it) for it in (skip or {}).values())), None):
+        raise Misused(problem)
+    had = {top: index_sets.unpacked(indexes) for top, indexes in (skip or {}).items()}
+    failed = await _of_failed(session, view, steps, had) if only_list or with_failed else []
     is_most = 2 * sum(len(indexes) for _, indexes in steps) >= sum(each.count for each in view.job.steps)
     by_step = (
         await job_outputs(session.journal, cluster, view.id) if is_most and len(steps) > SCANS_MAX else None
     )
     for each, indexes in steps:
-        wanted = index_sets.unpacked(succeeded[each.name])
-        if problem := index_sets.problem(skip=(skipped := (skip or {}).get(each.name, ""))):
-            raise Misused(problem)
-        wanted &= ~index_sets.unpacked(skipped)
+        wanted = index_sets.unpacked(succeeded[each.name]) & ~had.get(each.name, 0)
         if by_step is None:
             sources = await step_outputs(session.journal, cluster, view.id, each.name, indexes)
         else:
@@ -72,18 +77,38 @@ async def get_job_outputs(
                 source for source in by_step.get(each.name, ()) if source.archive.task_index in indexes
             ]
         chosen.append((each, [it for it in sources if wanted >> it.archive.task_index & 1]))
-    if only_list:
-        places = (
-            (place_of(it.archive, each.count), it.archive.number) for each, some in chosen for it in some
-        )
-        while page := dict(islice(places, LISTED_AT_ONCE)):
-            await session.send({"outputs": page})
-        return result | lacking
     away: dict[str, str] = {}
-    for each, sources in chosen:
-        for batch in batches(sources):
-            await _Transfer(session, state, cluster, each, away).send(batch)
-    return result
+    for key, by_kind in (("outputs", chosen), ("failed", failed)):
+        if only_list:
+            places = (
+                (place_of(it.archive, each.count, has_failed=key == "failed"), it.archive.number)
+                for each, some in by_kind
+                for it in some
+            )
+            while page := dict(islice(places, LISTED_AT_ONCE)):
+                await session.send({"outputs": {}, key: page})
+            continue
+        for each, sources in by_kind:
+            for batch in batches(sources):
+                await _Transfer(session, state, cluster, each, away, key == "failed").send(batch)
+    return result | lacking if only_list else result
+
+
+async def _of_failed(
+    session: Session, view: JobView, steps: Sequence[tuple[Step, range]], had: Mapping[str, int]
+) -> list[tuple[Step, list[Source]]]:
+    """Return what the tasks left that have ended without success, but for what the caller has."""
+    found = []
+    for step, indexes in steps:
+        progress = view.progress(step.name)
+        ended = index_sets.unpacked(progress.failed) | index_sets.unpacked(progress.cancelled)
+        if ended and progress.highest_attempt:
+            left = await step_outputs(
+                session.journal, view.cluster, view.id, step.name, indexes, of_failed=True
+            )
+            wanted = ((it, ended & ~had.get(place_of(it.archive, 1, has_failed=True), 0)) for it in left)
+            found.append((step, [it for it, tasks in wanted if tasks >> it.archive.task_index & 1]))
+    return found
 
 
 def _lacking(view: JobView, steps: Sequence[tuple[Step, range]]) -> Json:
@@ -97,7 +122,9 @@ def _lacking(view: JobView, steps: Sequence[tuple[Step, range]]) -> Json:
         unfinished += (selection & ~done).bit_count()
         if progress.not_kept and not not_kept:
             not_kept = f"step {step.name} used a private directory, and {progress.not_kept}"
-    return {"unfinished": unfinished, "not_kept": not_kept}
+    left_out = ((step.name, view.progress(step.name).left_out) for step, _ in steps)
+    first = dict(islice(((name, names) for name, names in left_out if names), LEFT_OUT_MAX))
+    return {"unfinished": unfinished, "not_kept": not_kept, "left_out": first}
 
 
 @dataclass
@@ -110,6 +137,7 @@ class _Transfer:
     step: Step
     away: dict[str, str]
     """Why instances did not answer. They are not asked again."""
+    has_failed: bool = False
     _sent: set[Source] = field(default_factory=set)
 
     async def send(self, batch: Sequence[Source]) -> None:
@@ -129,8 +157,11 @@ class _Transfer:
         gone = f"instance {batch[0].instance} {why}"
         for source in (each for each in batch if each not in self._sent):
             unreachable = next(filter(None, map(self.away.get, (source.instance, *keepers[source.copy]))), "")
-            place = place_of(source.archive, self.step.count)
+            place = self._place(source)
             await self.session.send({"place": place, "trouble": unreachable or gone, "lost": not unreachable})
+
+    def _place(self, source: Source) -> str:
+        return place_of(source.archive, self.step.count, has_failed=self.has_failed)
 
     def _keepers(self, source: Source, copy: str) -> list[str]:
         """Return the instances that took the copies of its step which went to ``copy``, or came later."""
@@ -150,7 +181,7 @@ class _Transfer:
         return [it for it in sharing if it.id not in self.away][:STAND_INS_MAX]
 
     async def _pass_on(self, source: Source, offset: int, piece: bytes) -> None:
-        about = {"place": place_of(source.archive, self.step.count), "size": source.size}
+        about = {"place": self._place(source), "size": source.size}
         about["attempt"] = source.archive.number
         if is_array_of_one(self.step):
             about["is_array"] = True

@@ -267,6 +267,7 @@ async def _description(session: Session, view: JobView) -> Json:
     document["running"] = job_rows.running_rows(state, view)
     failed = await _failures(session, view)
     document["failures"] = [job_rows.attempt_row(state, cluster, it, view.job.step(it.step)) for it in failed]
+    document["has_outputs"] |= any(attempt.output_bytes for attempt in failed)
     if failed:
         from api.commands.job_logs import last_lines
 

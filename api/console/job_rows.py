@@ -86,6 +86,7 @@ def _step_row(view: JobView, step: Step, tally: Tally, waits: str) -> Json:
         "waiting": waits if tally.waiting else "",
         "reason": progress.reason if has_trouble else "",
         "not_kept": progress.not_kept,
+        "left_out": progress.left_out,
     }
 
 

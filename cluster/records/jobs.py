@@ -398,6 +398,8 @@ class StepProgress(Record):
     """How many of its attempts have succeeded and left an output."""
     not_kept: str = ""
     """As the first of its tasks reported that succeeded and lost files."""
+    left_out: str = ""
+    """As the first of its tasks reported that wrote something that does not count as output."""
     recomputed_at: float | None = None
     """When tasks of it were last set back to waiting because their output was lost."""
     suspects: tuple[Suspect, ...] = ()

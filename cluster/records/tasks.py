@@ -339,7 +339,9 @@ class TaskStatus(Record):
     peak_memory_bytes: int | None = None
     """What a task of a job has used, if that was measured."""
     not_kept: str = ""
-    """Which files that it wrote in place of its job's directory are lost, and why."""
+    """Which files that it wrote are lost, and why."""
+    left_out: str = ""
+    """The first names of what it wrote that does not count as output, such as caches."""
     lost_inputs: Mapping[str, str] = empty_map()
     """If it could not start: by step, the tasks whose output is gone (``cluster.syntax.index_sets``)."""
 

@@ -310,6 +310,10 @@ class Progress:
         if attempt.outcome is Outcome.SUCCEEDED and task and task.status and task.status.not_kept:
             not_kept = step.record.not_kept or task.status.not_kept[: outcomes.REASON_CHARACTERS_MAX]
             step.record = replace(step.record, not_kept=not_kept)
+        if task and task.status and task.status.left_out and not step.record.left_out:
+            step.record = replace(
+                step.record, left_out=task.status.left_out[: outcomes.REASON_CHARACTERS_MAX]
+            )
         if attempt.output_bytes or attempt.checkpoint_bytes:
             self._note_data(attempt)
 

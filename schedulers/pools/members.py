@@ -216,7 +216,7 @@ class Census:
             for instance, at in self.state.records(Kind.JOB_DATA, self.cluster, job).items():
                 view = self.state.job(self.cluster, job)
                 if at.record.has_output or (view and view.state is not JobState.SUCCEEDED):
-                    what = "an output" if at.record.has_output else "a checkpoint"
+                    what = "an output" if at.record.has_output else "unfinished work"
                     kept.setdefault(instance, f"holds {what} of job {job}")
             for attempt in self.state.records(Kind.OPEN_ATTEMPT, self.cluster, job).values():
                 if self._has_left_data(attempt.record):

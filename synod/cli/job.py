@@ -253,25 +253,25 @@ def fetch_outputs(
 ) -> None:
     """Download the files that a job's tasks wrote.
 
-    Outputs go to DIR/STEP, those of an array to DIR/STEP/INDEX. Exit code 1 if there is none, one is lost or
-    a task has not succeeded; 3 if an agent does not answer. Run it again to get what is missing.
+    Outputs go to DIR/STEP, those of an array to DIR/STEP/INDEX, and what a failed task left to
+    DIR/STEP.failed-ATTEMPT. Exit code 1 if there is none, one is lost or a task has not succeeded; 3 if an
+    agent does not answer. Run it again to get what is missing.
     """
     from synod.cli.job_fetch import Download, checked
 
     given = {"cluster": cluster_name, "job": name, "step": step, **repeated(index=index)}
     outputs: dict[str, int] = {}
-    listing = {**given, "only_list": True}
-    found = call(
-        target,
-        "synod",
-        "GetJobOutputs",
-        listing,
-        on_part=lambda part: outputs.update(part["outputs"]),
-        prints=True,
-    )
+    failed: dict[str, int] = {}
+
+    def note(part: Json) -> None:
+        failed.update(part.get("failed", {}))
+        outputs.update(part["outputs"] | part.get("failed", {}))
+
+    found = call(target, "synod", "GetJobOutputs", {**given, "only_list": True}, on_part=note, prints=True)
     job_id, state = checked(found["job"]), found["state"]
     with closing(Download(directory or Path(job_id), job_id, step, index)) as download:
         given |= {"job": job_id, "skip": download.begin(outputs)}
+        given |= {"with_failed": True} if failed else {}  # an older API lists none
         if len(download.kept) < len(outputs):
             call(target, "synod", "GetJobOutputs", given, on_part=download.take, prints=True)
     if state == "SUCCEEDED":  # any other may still run, or be retried
@@ -284,15 +284,18 @@ def fetch_outputs(
         click.echo(f"fetched {fetched} output{'s' * (fetched != 1)} of job {job_id} to {to}{before}")
     for path in download.written[:1]:
         warn(printable(f"what a task wrote outside of $SYNOD_OUTPUT is in {path}"))
+    for place in [*failed][:1]:
+        more = f" and {len(failed) - 1} more" if len(failed) > 1 else ""
+        warn(printable(f"left by a task that has not succeeded: {to / place}{more}"))
+    for of_step, names in found.get("left_out", {}).items():
+        warn(printable(f"step {of_step} also wrote what is not kept: {names}"))
     if missing:
         said = f"{len(missing)} of {fetched + kept + len(missing)} outputs could not be fetched"
         if all(each["lost"] for each in missing):
             raise CommandFailed(said)
         raise CommandFailed(said, code=UNAVAILABLE, hint="Run the command again to get the rest.")
     if not fetched and not kept:
-        hint = (
-            "A task has an output once it has succeeded, if it wrote to $SYNOD_OUTPUT or a private directory."
-        )
+        hint = "A task has an output once it has ended, if it wrote to $SYNOD_OUTPUT or a private directory."
         raise CommandFailed(f"job {job_id} is {state} and has no such output", hint=hint)
     if unfinished := found.get("unfinished", state != "SUCCEEDED"):  # an older API does not count them
         hint = f"`synod job show {job_id}` says why. Fetch again later, or name a step or an --index."

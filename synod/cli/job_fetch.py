@@ -18,7 +18,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from agent.directories.archives import Invalid, Use, as_array, unpack
-from agent.directories.model import WRITTEN
+from agent.directories.model import FAILED, WRITTEN
 from cluster.kinds import NAME, digest
 from cluster.syntax import index_sets
 from journal.util.files import exists, is_dir
@@ -28,7 +28,7 @@ from synod.cli.failures import CommandFailed, misuse
 from synod.cli.output import warn
 
 TROUBLES_SHOWN = 10
-_PLACE = re.compile(rf"{NAME.pattern}(/[0-9]{{1,6}})?")
+_PLACE = re.compile(rf"{NAME.pattern}({re.escape(FAILED)}[0-9]{{1,4}})?(/[0-9]{{1,6}})?")
 _ENTRY = re.compile(rf"^(?P<place>{_PLACE.pattern}) (?P<attempt>[0-9]{{1,4}})\n", re.MULTILINE)
 _STAGING = ".synod-fetching-"
 _MAKE_WAY = "Remove it, or name another directory with --to."
@@ -76,7 +76,8 @@ class Download:
                     raise misuse(f"{path} exists", _MAKE_WAY)
             skip: dict[str, int] = {}
             for place in filter(self._is_selected, self._earlier):
-                if not os.path.lexists(path := self.directory / place):
+                is_replaced = FAILED in place and place not in outputs  # and in the way of nothing
+                if is_replaced or not os.path.lexists(path := self.directory / place):
                     continue
                 if outputs.get(place) != (attempt := self._earlier[place]):
                     raise misuse(
@@ -101,7 +102,7 @@ class Download:
 
     def _is_selected(self, place: str) -> bool:
         step, index = _task_of(place)
-        return self._step in ("", step) and (not self._indexes or index in self._indexes)
+        return self._step in ("", step.partition(FAILED)[0]) and (not self._indexes or index in self._indexes)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:

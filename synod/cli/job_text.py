@@ -84,13 +84,15 @@ def show(job: Json) -> None:
             click.echo(f"… and {more} more running")
     for step in [step for step in job["steps"] if step.get("not_kept")][:LOSSES_SHOWN]:
         _say(f"warning: step {step['step']} used a private directory, and {step['not_kept']}")
+    for step in [step for step in job["steps"] if step.get("left_out")][:LOSSES_SHOWN]:
+        _say(f"step {step['step']} also wrote what is not kept: {step['left_out']}")
     for failure in job["failures"]:
         _show_failure(failure)
     if job["tasks"]["failed"] > len(job["failures"]):
         click.echo(f"\n`synod job attempts {job['job']}` lists all {job['tasks']['failed']} failed tasks.")
     if job["state"] == "FAILED":
         click.echo(f"\n`synod job retry {job['job']}` runs again what did not succeed.")
-    elif job["state"] == "SUCCEEDED" and job.get("has_outputs"):
+    if job["state"] in ("SUCCEEDED", "FAILED") and job.get("has_outputs"):
         click.echo(f"\n`synod job fetch {job['job']}` gets the files that it left.")
 
 
@@ -140,7 +142,7 @@ def _show_failure(failure: Json) -> None:
     if failure["log_trouble"] or not failure["lines"]:
         _say(f"  ({failure['log_trouble'] or 'no output'})")
     if not_kept := failure.get("not_kept"):
-        _say(f"  It used a private directory, and {not_kept}")
+        _say(f"  ({not_kept})")
 
 
 def _state(job: Json) -> str:

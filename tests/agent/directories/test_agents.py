@@ -184,7 +184,7 @@ def test_a_checkpoint_follows_its_task_and_outlives_an_attempt_that_saved_none(j
     first = 'test -z "$(ls "$SYNOD_CHECKPOINT")"; cd "$SYNOD_CHECKPOINT"; mkdir d; echo 1 > d/n'
     first += '; touch "$SYNOD_OUTPUT/x"; exit 3'
     status = driven.run(PLAIN, "train", first)
-    assert (status.exit_code, status.output_bytes, bool(status.checkpoint_bytes)) == (3, None, True)
+    assert (status.exit_code, bool(status.output_bytes), bool(status.checkpoint_bytes)) == (3, True, True)
     stopped = driven.start(
         DOCKER,
         "train",

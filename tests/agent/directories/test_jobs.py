@@ -128,7 +128,8 @@ def test_a_fetch_goes_on_where_it_was_and_gives_only_what_counts(submit, synod, 
     def fetch(*words):
         return synod("job", "fetch", "parts", "--to", "out", "--json", *words)
 
-    assert [(it["fetched"], it["kept"]) for it in (fetch().json, fetch().json)] == [(1, 0), (0, 1)]
+    assert [(it["fetched"], it["kept"]) for it in (fetch().json, fetch().json)] == [(3, 0), (0, 3)]
+    shutil.rmtree("out/a.failed-1")
     Path("fixed").touch()
     assert synod("job", "retry", "parts", "--wait").code == 0
     Path("out/a/0/n").write_text("mine")

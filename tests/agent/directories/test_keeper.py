@@ -24,7 +24,9 @@ from agent.directories.serve import ArchiveServer
 from agent.directories.shared import THREADS, SharedStore
 from agent.directories.sources import Sources
 from agent.directories.store import Full
+from agent.docker.api import DockerApi
 from agent.host import job_directories
+from agent.host.job_directories import create_home
 from agent.host.room import spare_bytes
 from agent.store.blobs import OverQuota, Owner
 from agent.store.client import Away
@@ -36,6 +38,7 @@ from cluster.records import (
     ContainerInstance,
     ContainerStatus,
     LastStatus,
+    StopCode,
     TaskOverride,
     TaskStatus,
 )
@@ -289,6 +292,41 @@ async def test_room_in_a_quota_is_made_again_when_another_task_has_taken_it(tmp_
         keeper.free_quota.return_value = False
         with pytest.raises(OverQuota):
             await keeper._store(ARCHIVE, [Tree(tmp_path / "output")], Mock(), MIB)
+
+
+async def finished(keeper, local, code, **files):
+    """Return the report of a task that has written files of these sizes."""
+    home = create_home(keeper.task_folder(local.id))
+    for path, size in files.items():
+        (home / path).parent.mkdir(parents=True, exist_ok=True)
+        (home / path).write_bytes(bytes(size))
+    status = TaskStatus(
+        last_status=LastStatus.STOPPED,
+        stop_code=StopCode.ESSENTIAL_CONTAINER_EXITED,
+        containers=(ContainerStatus(name="main", last_status=LastStatus.STOPPED, exit_code=code),),
+    )
+    return await eventually(lambda: keeper.finish(local, status))
+
+
+async def test_a_failed_tasks_files_displace_nothing(tmp_path):
+    async with keeping(tmp_path, kept_max=1) as (_journal, keeper):
+        keeper.make_room = AsyncMock(return_value=False)
+        status = await finished(keeper, task(), 3, **{"output/f": 1})
+        assert (status.exit_code, status.containers[0].reason, status.output_bytes) == (3, None, None)
+        assert "its files are not kept" in status.not_kept and not keeper.make_room.called
+
+
+async def test_a_tagged_directory_that_makes_an_output_too_large_is_named_instead(tmp_path):
+    async with keeping(tmp_path) as (_journal, keeper):
+        files = {"output/f": 900_000, "files/target/CACHEDIR.TAG": 400_000}
+        status = await finished(keeper, task(), 0, **files)
+        assert status.output_bytes and (status.stopped_reason, status.left_out) == (None, "'target'")
+
+
+async def test_a_container_whose_files_cannot_be_read_from_its_engine_runs_again(tmp_path):
+    async with keeping(tmp_path) as (_journal, keeper), DockerApi(tmp_path / "gone.sock") as engine:
+        keeper.engine = engine
+        assert (await finished(keeper, replace(task(), runtime="docker"), 0)).was_interrupted
 
 
 async def test_expired_data_is_no_credit_when_the_disk_is_low_later(tmp_path, monkeypatch):

@@ -85,6 +85,19 @@ async def test_only_what_can_never_count_again_is_deleted(tmp_path):
         assert [each[2:] for each in store.archives("j")] == kept[1:]
 
 
+async def test_a_tasks_last_failed_output_is_kept_until_it_succeeds(tmp_path):
+    async with world(tmp_path) as here:
+        journal, store = here.journal, local_store(tmp_path / "jobs", 100)
+        await submit(journal)
+        for index, last in enumerate((Outcome.FAILED, Outcome.SUCCEEDED)):
+            for number in (1, 2):
+                await record(journal, index, number, Outcome.FAILED, output_bytes=1)
+                save(store, (index, number, OUTPUT))
+            await record(journal, index, 3, last)
+        await Collector(journal, CLUSTER, store, get_logger()).collect()
+        assert [each[2:] for each in store.archives("j")] == [(0, 2, OUTPUT)]
+
+
 async def test_room_is_made_from_the_jobs_that_ended_first(tmp_path):
     async with world(tmp_path) as here:
         store = local_store(tmp_path / "jobs", 3)

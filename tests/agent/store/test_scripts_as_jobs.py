@@ -4,16 +4,24 @@ import shutil
 import stat
 import subprocess
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
+from agent.directories.archives import TooLarge
+from agent.directories.containers import copy_out
+from agent.directories.written import OF_CONTAINER
+from agent.docker.api import DockerApi
+from agent.docker.spec import container_name
+from cluster.records.tasks import JobTask
 from tests.agent.directories.driven import CONFINED, PLAIN
 from tests.agent.store.scripts import PROJECT, SAID_BEFOREHAND, SCRIPTS
 from tests.agent.store.test_files_travel import cluster, job_file, on, project, run_without, synod
 from tests.dockerd import IMAGE
 from tests.harness.sets import long
+from tests.support.agent.processes import local_task
 
 pytestmark = pytest.mark.system
 
@@ -159,7 +167,9 @@ def test_what_a_lone_script_writes_far_away_is_fetched_but_not_its_scratch(proje
     )
     assert "`synod job fetch` gets" in run_without(project, synod, str(project / "lone.sh"))[0]
     assert "`synod job fetch lone-" in synod("job", "wait", "lone").out
-    assert synod("job", "fetch", "lone", "--to", "out").code == 0
+    named = "step main also wrote what is not kept: 'e', 'p', 'v', '.netrc', '__pycache__'"
+    assert named in synod("job", "show", "lone").out
+    assert (done := synod("job", "fetch", "lone", "--to", "out")).code == 0 and named in done.err
     assert [*Path("out/main").iterdir()] == [Path("out/main/a")]
 
 
@@ -207,7 +217,7 @@ def test_what_any_step_writes_in_a_private_directory_is_its_output(project, syno
             "truncate -s 2G a",
             "(synod agent --job-directory-mib). It includes what the task wrote",
         ),
-        ("touch a; exit 1", "is lost ('a'): after a failure only $SYNOD_CHECKPOINT is kept"),
+        ("truncate -s 2G a; exit 1", "its files are not kept: SYNOD_OUTPUT is over 1024 MiB"),
     ],
 )
 def test_a_job_that_loses_what_it_wrote_has_failed_and_says_so(project, synod, command, why):
@@ -217,6 +227,64 @@ def test_a_job_that_loses_what_it_wrote_has_failed_and_says_so(project, synod, c
     run_without(project, synod, str(file))
     assert (ended := synod("job", "wait", "job")).code == 1 and why in ended.out, ended
     assert fetched(synod) == (1, ["good/a"]) and fetched(synod, "good") == (0, ["good/a"])
+
+
+def test_what_a_failed_task_left_is_fetched_apart_and_is_no_input(project, synod):
+    test = "echo $SYNOD_ATTEMPT >junit.xml; touch $SYNOD_OUTPUT/a; [ $SYNOD_ATTEMPT = 3 ]"
+    (file := project / "job.yaml").write_text(
+        f"files: true\ntasks:\n  test: {{command: '{test}', attempts: 2, retry_delay: 1ms}}\n"
+        "  clean: {command: 'ls $SYNOD_INPUTS', after: test, when: always}"
+    )
+    ended = synod("job", "run", str(file), "--wait")
+    assert ended.code == 1 and "`synod job fetch job-" in ended.out and not synod("job", "logs", "job").out
+    left = ["test.failed-2/.written/junit.xml", "test.failed-2/a"]
+    assert fetched(synod) == fetched(synod) == (1, left) and Path("out", left[0]).read_text() == "2\n"
+    assert synod("job", "retry", "job").code == synod("job", "wait", "job").code == 0
+    assert fetched(synod) == (0, [*left, "test/.written/junit.xml", "test/a"])
+
+
+@pytest.mark.parametrize("listing", ["layer", "engine"])
+async def test_what_a_container_changed_in_its_working_directory_is_copied(
+    docker, tmp_path, monkeypatch, listing
+):
+    if listing == "engine":  # as for an agent that is not root
+        monkeypatch.setattr("agent.directories.containers.os.geteuid", lambda: 1)
+    script = """
+        echo changed >> passwd; rm group; ln -s /etc/passwd link; mkfifo pipe; touch .hidden data/new
+        mkdir -p many target/release/deps; (cd many; touch $(seq 200); echo 1 >a; ln a b)
+        touch target/CACHEDIR.TAG target/release/app; truncate -s 600K target/release/deps/large
+    """
+    local = local_task("true", task=f"changes-{listing}")
+    local = replace(local, task=replace(local.task, job=JobTask(job="j", step="s", index=0, attempt=1)))
+    config = {
+        "Image": IMAGE,
+        "Cmd": ["sh", "-ec", f"touch passwd group; {script.lstrip()}"],
+        "WorkingDir": "/etc",
+    }
+    config |= {"Volumes": {"/etc/data": {}}, "HostConfig": {"NetworkMode": "none"}}
+    async with DockerApi(docker.socket) as engine:
+        await engine.start(container := await engine.create(container_name(local.id, "main"), config))
+        assert await engine.wait(container, 60) == 0
+        left_out = await copy_out(engine, local, tmp_path, 1 << 20)
+        top = tmp_path / OF_CONTAINER
+        assert left_out == ["a part of target", ".hidden", "pipe"]
+        assert sorted(it.name for it in top.iterdir()) == ["data", "link", "many", "passwd", "target"]
+        assert (top / "link").read_text().endswith("changed\n") and (top / "many/b").read_text() == "1\n"
+        assert len([*top.glob("many/*")]) == 202 and [*top.glob("target/*/*")] == [top / "target/release/app"]
+        with pytest.raises(TooLarge):
+            await copy_out(engine, local, tmp_path, 2)
+        await engine.remove(container)
+
+
+@pytest.mark.parametrize(
+    "keys", [f"image: '{IMAGE}'", f"sandbox: true, {on(PLAIN)}", long(f"sandbox: true, image: '{IMAGE}'")]
+)
+def test_a_task_with_a_root_of_its_own_keeps_what_it_wrote_without_files(project, synod, keys):
+    file = job_file(project, f"command: 'echo answer >result.txt; touch $TMPDIR/scratch', {keys}")
+    assert (ended := synod("job", "run", file, "--wait")).code == 0 and "not kept" not in ended.out, ended
+    assert (
+        fetched(synod) == (0, ["main/result.txt"]) and Path("out/main/result.txt").read_text() == "answer\n"
+    )
 
 
 @pytest.mark.parametrize("keys", [f"image={IMAGE}", long(f"image={IMAGE} files"), long("sandbox"), "files"])

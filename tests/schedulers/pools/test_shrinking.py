@@ -275,7 +275,8 @@ def test_an_unreadable_volume_keeps_every_machine():
     ("end", "directories", "why"),
     [
         ({"exit_code": 0, "output_bytes": 5}, "", "holds an output of job j"),
-        ({"exit_code": 1, "checkpoint_bytes": 5}, "", "holds a checkpoint of job j"),
+        ({"exit_code": 1, "checkpoint_bytes": 5}, "", "holds unfinished work of job j"),
+        ({"exit_code": 1, "output_bytes": 5}, "", "holds unfinished work of job j"),
         ({"exit_code": 0, "checkpoint_bytes": 5}, "", ""),
         ({"exit_code": 0, "output_bytes": 5}, SHARED_DIRECTORIES, ""),
     ],
