@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from cluster.batch.submission import Submission
     from synod.cli.job_files import Keep
 
+CODE_BYTES_MAX = 1 << 20
+
 
 def load_job(file: str, *, is_quiet: bool = False, **given: Any) -> Submission:
     """Return the job in a file ("-": standard input), or raise a usage error with its line."""
@@ -33,7 +35,7 @@ def load_job(file: str, *, is_quiet: bool = False, **given: Any) -> Submission:
             data,
             source,
             _path_of(file) or str(Path.cwd() / "job"),
-            Given(**given, directory=_working_directory(), variables=os.environ),
+            Given(**given, directory=_working_directory(), variables=os.environ, read=_code_in),
             lambda note: None if is_quiet else warn(f"warning: {printable(note)}"),
         )
 
@@ -75,6 +77,13 @@ def _path_of(file: str) -> str | None:
         if file == "-" or file.startswith("/dev/")
         else str(Path(file).parent.resolve() / Path(file).name)
     )
+
+
+def _code_in(path: str) -> str:
+    with suppress(OSError):
+        if (file := Path(path)).is_file() and file.stat().st_size <= CODE_BYTES_MAX:
+            return "" if b"\0" in (data := file.read_bytes()) else data.decode(errors="replace")
+    return ""
 
 
 def _working_directory() -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import field, replace
 from functools import partial
@@ -21,7 +21,7 @@ from journal.util.text import printable
 from synod.jobs import definition, sbatch, slurm, srun, step, values
 from synod.jobs.launch import Script
 from synod.jobs.script import is_script, read_script
-from synod.jobs.surprises import single_values, surprises
+from synod.jobs.surprises import require_exports, single_values, surprises
 from synod.jobs.values import Fields
 
 KEYS = ("name", "team", "priority", "keep", "stop_after_failures", "files")
@@ -38,8 +38,10 @@ class Given:
     """Keys of the only step, each from the option of its name."""
     name: str | None = None
     directory: str = ""
-    variables: Collection[str] = ()
-    """The caller's working directory, and the names in its environment. The names decide only warnings."""
+    variables: Mapping[str, str] = field(default_factory=dict)
+    """The caller's working directory and environment."""
+    read: Callable[[str], str] = lambda _path: ""
+    """Returns the text of a file that may be code; "" for any other path."""
     needs_directory: bool = False
     """Whether the files could not be sent, so that a process must not start without their directory."""
 
@@ -67,10 +69,14 @@ def read_job(
         directives = slurm.read_directives(script.text, source, fields, warn)
         srun.check_calls(script, source, directives.tasks or 1)
         with _placed(source, {**lines, **directives.lines}):
-            slurm.apply(directives, fields, directory, given.directory)
+            slurm.apply(directives, fields, directory, given.directory, given.variables)
             place = partial(_place, source, lines)
             submission = _of_script(script, fields, given, stem, directory, place, source, directives)
-            for note in surprises(script, fields, directory, given.variables):
+            says_what_it_gets = "--export" in directives.lines
+            if _is_of_slurm(script) and not says_what_it_gets:
+                places = [*dict.fromkeys((given.directory or directory, directory))]
+                require_exports(script, source, fields, given.variables, places, given.read)
+            for note in surprises(script, fields, directory, () if says_what_it_gets else given.variables):
                 warn(f"{source}: {note}")
             return submission
     if given.arguments:
@@ -86,6 +92,10 @@ def read_job(
     return submission
 
 
+def _is_of_slurm(script: Script) -> bool:
+    return sbatch.has_directives(script.text) or srun.is_called(script)
+
+
 def _of_script(
     script: Script,
     fields: Fields,
@@ -99,7 +109,7 @@ def _of_script(
     wanted, patterns = _files(fields, place)
     if wanted is not None:
         fields.set("files", wanted, fields.place("files"))
-    is_of_slurm = sbatch.has_directives(script.text) or srun.is_called(script)
+    is_of_slurm = _is_of_slurm(script)
     if is_of_slurm:
         slurm.start_at_caller(fields, directory, given.directory, has_files=bool(wanted))
     _apply(given, [fields])

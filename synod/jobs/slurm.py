@@ -40,7 +40,8 @@ class Directives(NamedTuple):
     """Those of a job file."""
     tasks: int | None
     """How many processes the script asks room for, if it says. It is started once, as in Slurm."""
-    environment: Mapping[str, str]
+    environment: Mapping[str, str | None]
+    """None: the value that the caller has, if any."""
     streams: Streams
     after_jobs: tuple[Dependency, ...]
     singleton: bool
@@ -179,9 +180,11 @@ def _export(value: str) -> dict[str, Any]:
     if value.upper() in ("NONE", "NIL"):
         return {}
     pairs = [item.partition("=") for item in value.split(",")]
-    if not all(name and equals for name, equals, _ in pairs):
-        raise Unfit("a job does not inherit your environment: use --env; expected NONE or NAME=value")
-    return {"environment": {name: text for name, _, text in pairs}}
+    if not all(name and (equals or name.upper() not in ("ALL", "NONE", "NIL")) for name, equals, _ in pairs):
+        raise Unfit(
+            "a job does not inherit your environment: expected NONE, or a list of NAME and NAME=value"
+        )
+    return {"environment": {name: text if equals else None for name, equals, text in pairs}}
 
 
 def _open_mode(value: str) -> dict[str, Any]:
@@ -223,7 +226,9 @@ _READERS: dict[str, Callable[[str], dict[str, Any]]] = {
 """Each returns keys with their values, and under ``needs`` a ``#SYNOD`` key that it requires, and why."""
 
 
-def apply(directives: Directives, task: Fields, directory: str, caller: str) -> None:
+def apply(
+    directives: Directives, task: Fields, directory: str, caller: str, variables: Mapping[str, str]
+) -> None:
     """Set the keys that a script's ``#SYNOD`` lines leave open. ``caller``: where it is submitted."""
     for key, (value, option, _) in directives.keys.items():
         if key == "working_directory" and not posixpath.isabs(value):
@@ -232,7 +237,11 @@ def apply(directives: Directives, task: Fields, directory: str, caller: str) -> 
             task.set(key, str(value), option)
     if directives.environment:
         own = task.get("environment", definition.variables, {})
-        task.set("environment", {**directives.environment, **own}, "--export")
+        asked = {
+            name: variables.get(name) if it is None else it for name, it in directives.environment.items()
+        }
+        exported = {name: value for name, value in asked.items() if value is not None}
+        task.set("environment", exported | own, "--export")
 
 
 def replacement_of(option: str) -> str:

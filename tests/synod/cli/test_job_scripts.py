@@ -3,6 +3,7 @@
 import random
 import re
 import subprocess
+from contextlib import nullcontext
 
 import click
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from api.files.json_text import InputInvalid
 from synod.cli.habits import hint_for
 from synod.cli.job import run_job
+from synod.cli.job_file import load_job
 from synod.jobs.file import Given, read_job
 from tests.harness.sets import in_ci
 
@@ -114,7 +116,7 @@ def test_slurms_amounts(options, cores, mib, gpus, variables, tmp_path):
     ],
 )
 def test_a_script_that_would_differ_from_its_callers_run_gets_a_warning(text, warning):
-    read(text, notes=(notes := []), directory="/", variables=("TOKEN", "HOME"))
+    read(text, notes=(notes := []), directory="/", variables={"TOKEN": "t", "HOME": "/"})
     assert warning in "".join(notes) if warning else not notes
 
 
@@ -165,6 +167,40 @@ def test_slurms_variables_and_directory(tmp_path):
     text = "#SBATCH --export=A=1,B=2 --chdir=work\n#SYNOD environment.B=3\necho $A $B $PWD"
     [only] = read(text, directory=str(tmp_path)).steps
     assert output(only, tmp_path, SYNOD_JOB="j-1") == f"1 3 {tmp_path}/work\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "reader"),
+    [
+        ("echo $MODE", "it"),
+        ("srun python3 train.py", "lib/options.py"),
+        ('python3 "$SLURM_SUBMIT_DIR/train.py"', "lib/options.py"),
+        ("MODE=quick python3 train.py", ""),
+        ("python3 other.py", ""),
+        ("#SBATCH --export=NONE\npython3 train.py", ""),
+        ("#SYNOD secrets.MODE=mode\npython3 train.py", ""),
+    ],
+)
+def test_a_slurm_script_that_would_miss_its_callers_variable_is_refused(text, reader, tmp_path, monkeypatch):
+    monkeypatch.setenv("MODE", "full")
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "lib").mkdir()
+    (tmp_path / "train.py").write_text("from lib.options import MODE")
+    (tmp_path / "other.py").write_text("os.getenv('HOME'), os.getenv('NOT_SET_ANYWHERE')")
+    (tmp_path / "lib/options.py").write_text("MODE=os.environ.get('MODE', 'quick')")
+    (tmp_path / "a.sh").write_text(f"#SBATCH -t 1\n{text}")
+    with (
+        pytest.raises(Exception, match=f"{reader} reads MODE, .*--export=MODE ") if reader else nullcontext()
+    ):
+        assert "full" not in str(
+            load_job("a.sh").steps[0].definition["containerDefinitions"][0].get("environment")
+        )
+
+
+def test_a_slurm_script_gets_only_the_variables_that_it_exports(tmp_path):
+    text = "#SBATCH --export=MODE,UNSET\necho $MODE ${UNSET-no} ${TOKEN-no}"
+    [only] = read(text, directory=str(tmp_path), variables={"MODE": "full", "TOKEN": "t"}).steps
+    assert output(only, tmp_path, SYNOD_JOB="j-1") == "full no no\n"
 
 
 def test_a_singletons_array_runs_one_task_at_a_time():
