@@ -6,6 +6,7 @@ journal is asked where it stands.
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple, Protocol
@@ -18,6 +19,7 @@ from api.auth.policy.principals import Principal, ToPass, User, secret_key
 from api.auth.policy.teams import Teams
 from api.aws.errors import server, translate
 from cluster.codec import RecordInvalid
+from cluster.containers.confinement import AS_OWNER_VARIABLE
 from cluster.iam.documents import DocumentInvalid
 from cluster.secrets.task_keys import USERS, Session, role_secret_key, task_role
 from cluster.state import ClusterState
@@ -97,6 +99,7 @@ class Users:
                 roles=self._to_pass,
                 delegated=user.delegated(self.builtin),
                 all_teams=self.teams,
+                is_under_up=AS_OWNER_VARIABLE in os.environ,
             )
         except (RecordInvalid, DocumentInvalid) as error:  # who is not understood may do nothing
             self._log.warning("api.user_invalid", user=name, reason=str(error))

@@ -31,6 +31,8 @@ CONFINES = "synod.confines-tasks"
 """The attribute of an instance whose agent can confine single tasks: the runtimes in which it can."""
 AS_OWNER = "synod.runs-as-owner"
 """The attribute of an instance of ``synod up`` whose unconfined tasks have the account that owns all keys."""
+AS_OWNER_VARIABLE = "SYNOD_RUNS_AS_OWNER"
+"""Set for the API processes of ``synod up``, which must know that before any such instance has registered."""
 
 NOBODY = frozenset({"nobody", "nobody:nobody", "nobody:nogroup", "65534", "65534:65534"})
 CAPABILITIES = frozenset(

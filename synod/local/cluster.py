@@ -536,6 +536,7 @@ class LocalCluster(ClusterPlan):
         return self._spawn(state, name, program_words(state, name, self.folder))
 
     def _spawn(self, state: State, name: str, command: Sequence[str]) -> ProcessRef:
+        from cluster.containers.confinement import AS_OWNER_VARIABLE
         from journal.program import logfile  # `synod status` starts nothing
         from synod.local.commands import overridden
 
@@ -546,6 +547,8 @@ class LocalCluster(ClusterPlan):
         environment["PYTHONPATH"] = f"{source}{os.pathsep}{inherited}" if inherited else source
         environment[logfile.PATH_VARIABLE] = str(self.log(name))
         environment[logfile.SIZE_VARIABLE] = os.environ.get(logfile.SIZE_VARIABLE, "")
+        if state.provides:
+            environment[AS_OWNER_VARIABLE] = "1"
         if state.transport:
             environment[TRANSPORT_VARIABLE] = state.transport
         command = overridden(command, self._identity_words(state, name))

@@ -194,6 +194,8 @@ class Principal(NamedTuple):
     """Those of its statements that are from an operator."""
     all_teams: Teams = NO_TEAMS
     """Those of every user."""
+    is_under_up: bool = False
+    """Whether ``synod up`` has started this API process."""
 
     @property
     def label(self) -> str:
@@ -220,7 +222,8 @@ class Principal(NamedTuple):
             return False
         state = self.live.state
         is_unconfined = runs_as_owner(state, cluster) or (
-            runs_as_owner(state, DEFAULT_CLUSTER) and not self.all_teams.cluster_owner(cluster)
+            (self.is_under_up or runs_as_owner(state, DEFAULT_CLUSTER))
+            and (cluster == DEFAULT_CLUSTER or not self.all_teams.cluster_owner(cluster))
         )
         return is_unconfined and judge(self.statements, _EVERYTHING) is not Verdict.ALLOWED
 

@@ -142,6 +142,8 @@ def test_no_team_gets_the_owners_account(synod: Synod, monkeypatch) -> None:
         assert synod(*up).code == 0
         for user, team in (("early", "default"), ("ci", "web")):
             assert synod("user", "create", user, "--team", team).code == 0
+        refused = synod("service", "create", "default-s", "--detach", "--profile", "early", "--", "true")
+        assert refused.code and "as its owner" in refused.err, "no agent has registered yet"
         assert synod(*up, "--agents", "1").code == 0
 
         refused = synod("run", "--profile", "early", "--", "true")
