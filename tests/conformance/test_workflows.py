@@ -100,6 +100,7 @@ def test_miniwdl_runs_a_workflow_through_batch_with_a_tenants_key(tmp_path):
     with dockerd() as engine, operator.cluster(*up.split(), str(engine.socket)):
         engine.call(lambda api: api.import_image(with_bash(image_tar()), "bash", "1"))
         operator.synod("quota", "set", "lab")
+        operator.synod("unenforced", "accept", "mount-security")
         key = key_of(tmp_path / "cluster", "lab-ci", "--team", "lab")
         member = Shell(tmp_path, "miniwdl", **key, **settings)
         result = json.loads(member.run("miniwdl", "run", "squares.wdl", "--dir", str(shared)))
