@@ -6,7 +6,7 @@ import posixpath
 import re
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
-from itertools import chain
+from itertools import accumulate, chain
 
 from api.files.json_text import InputInvalid
 from cluster.batch.submission import Submission
@@ -16,15 +16,23 @@ from synod.jobs.launch import Script
 from synod.jobs.values import Fields
 
 NAMES_SHOWN = 5
-FILES_MAX, PATHS_MAX = 200, 50_000
+FILES_MAX, PATHS_MAX = 1_000, 200_000
 """How many files are searched for variables, and how many paths are tried to find them."""
+CD_MAX = 50
 _NAME = r"[A-Za-z_][A-Za-z0-9_]*+"
 _LOOKUP = r"(?:(?:environ|[gG]etenv|ENV)(?:\.get|\.fetch)?[\[({]|process\.env[.\[])"
 _READ = re.compile(rf"""\$\{{?({_NAME})|{_LOOKUP}\s*+["']?({_NAME})""")
 _ASSIGNED = re.compile(
-    rf"(?<![\w$-])({_NAME})=(?![\"']?\$\{{?\1\b|[\w.(]{{0,40}}{_LOOKUP})|\b(?:for|read(?: -r)?) ({_NAME})"
+    r"\b(?:echo|printf) [^;&|\n]*+"
+    rf"""|(?<![\w$-])({_NAME})=(?:"[^"\n]{{0,500}}+"|\([^)\n]{{0,500}}+\)|[^\s;])*+"""
+    rf"|\b(?:for|read(?: -r)?) ({_NAME})"
 )
-"""Not ``A=${A:-1}``, which is how scripts take an option from their environment."""
+"""With the value, which is read first. What is only printed matches without a name."""
+_CODE = (".py", ".sh", ".bash", ".zsh", ".r", ".jl", ".pl", ".rb", ".js", ".mjs", ".cjs", ".ts", ".lua")
+_WORD = r"[\w./-]{1,200}+"
+_RUN = re.compile(rf"""(?<![^\s;&(])(?:source|\.|bash|sh) ++["']?({_WORD})""")
+_CD = re.compile(rf"""\b(?:cd|pushd) ++["']?/?({_WORD})""")
+_IMPORT = re.compile(r"(?:\bfrom ([\w.]++) )?\bimport (\([\w\s,]*+|[\w., ]++)| -m ([\w.]++)")
 _ABOVE = re.compile(r"""[\s"'/=]\.\.(?:[/"']|$)|\.parent\.parent\b|\.parents\[[1-9]""", re.MULTILINE)
 _GIT = re.compile(r"""\bgit["', ]++(?:rev-parse|describe|log|status|diff|show|ls-files)\b""")
 _PROVIDED = re.compile(
@@ -59,38 +67,63 @@ def require_exports(
     Slurm passes them all. Here they would be stored with the job, and any of them may be a credential.
     """
     own = _code(script.text)
-    unset = {*variables} - {*map("".join, _ASSIGNED.findall(own))}
-    for path, code in chain([("it", own)], _named_files(own, directories, read)):
+    unset = {*variables} - _assigned(own)
+    for path, code in chain([("it", own)], _named_files(own, source, directories, read)):
         if lacking := _lacking(code, task, unset):
             raise InputInvalid(
                 printable(
                     f"{source}: {path} reads {', '.join(lacking)}, which Slurm would pass on from your"
-                    f" environment: add a line #SBATCH --export={','.join(lacking)} to store the values with"
-                    " the job, or --export=NONE to run without them; for a credential, use #SYNOD secrets"
+                    " environment: for a secret, use #SYNOD secrets; for other values, add a line #SBATCH"
+                    f" --export={','.join(lacking)} to store them with the job, in the clear for all who can"
+                    " read it; or add --export=NONE to run without them"
                 )
             )
 
 
 def _named_files(
-    code: str, directories: Sequence[str], read: Callable[[str], str]
+    code: str, source: str, directories: Sequence[str], read: Callable[[str], str]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the path and code of the files that a script names or imports, then of those that they do."""
-    due, tried, found = deque([(code, directories)]), set[str](), 0
+    """Yield the path and text of the code that a script names or imports, then of what that does."""
+    due, tried, found = deque([(code, directories[0], directories)]), set[tuple[str, bool]](), set[str]()
     while due:
-        code, places = due.popleft()
-        code = re.sub(rf"\${_NAME}", " ", code)
-        for word in dict.fromkeys(re.findall(r"(?<![\w./-])[\w./-]{1,200}+", code)):
-            module = word.lstrip(".").replace(".", "/")
-            names = (word, word.lstrip("/"), f"{module}.py", f"{module}/__init__.py")  # as in $DIR/train.py
-            for path in (posixpath.normpath(posixpath.join(top, name)) for top in places for name in names):
-                if found >= FILES_MAX or len(tried) >= PATHS_MAX:
-                    return
+        code, beside, starts = due.popleft()
+        code = re.sub(rf"\$\{{?{_NAME}\}}?", "", code)  # as in $DIR/train.py
+        steps = _CD.findall(code)[:CD_MAX]
+        entered = (accumulate(steps, posixpath.join, initial=top) for top in directories)
+        starts = _unique([*starts, *chain(*entered), *(f"{top}/{it}" for top in directories for it in steps)])
+        for name, is_code in _names(code).items():
+            for path in _unique([posixpath.join(top, name) for top in (beside, *starts)]):
+                is_new = path not in found and (path, is_code) not in tried
+                tried.add((path, is_code))
+                if len(found) > FILES_MAX or len(tried) > PATHS_MAX:
+                    raise InputInvalid(
+                        f"{printable(source)}: it uses too much code to check which of your variables"
+                        " it reads: add a line #SBATCH --export=NAME,… or --export=NONE"
+                    )
                 is_near = any(path.startswith(f"{top.rstrip('/')}/") for top in directories)
-                if is_near and path not in tried and (text := _code(read(path))):
-                    found += 1
-                    due.append((text, [*dict.fromkeys([posixpath.dirname(path), *directories])]))
+                if is_new and is_near and (text := read(path)) and (is_code or text.startswith("#!")):
+                    found.add(path)
+                    due.append((text := _code(text), posixpath.dirname(path), starts))
                     yield path, text
-                tried.add(path)
+
+
+def _unique(paths: Sequence[str]) -> list[str]:
+    return [*dict.fromkeys(map(posixpath.normpath, paths))]
+
+
+def _names(code: str) -> dict[str, bool]:
+    """Return the paths that code may run, each with whether it is code even without a ``#!`` line."""
+    words = re.findall(rf"(?<![\w./-]){_WORD}", code)
+    names = {word: word.lower().endswith(_CODE) for word in words}
+    names = {word: is_code for word, is_code in names.items() if is_code or "/" in word}
+    names |= dict.fromkeys(_RUN.findall(code), True)
+    names |= {name.lstrip("/"): is_code for name, is_code in names.items()}
+    for package, members, main in _IMPORT.findall(code):
+        above = "../" * (len(package) - len(package.lstrip(".")) - 1)
+        for member in re.findall(r"[\w.]+", members) or [f"{main}.__main__"]:
+            for module in accumulate(re.findall(r"\w+", f"{package}.{member}"), posixpath.join):
+                names |= {f"{above}{module}.py": True, f"{above}{module}/__init__.py": True}
+    return names
 
 
 def _code(text: str) -> str:
@@ -112,9 +145,16 @@ def single_values(submission: Submission) -> Iterator[str]:
             )
 
 
+def _assigned(code: str) -> set[str]:
+    """Return the variables that a script sets before it reads them."""
+    read_at = {it[1] or it[2]: it.start() for it in reversed([*_READ.finditer(code)])}
+    assigned = ((it[1] or it[2], it.end()) for it in _ASSIGNED.finditer(code))
+    return {name for name, at in assigned if name and at <= read_at.get(name, at)}
+
+
 def _lacking(code: str, task: Fields, variables: Collection[str]) -> list[str]:
-    """Return the caller's variables that a script reads, and neither sets nor gets."""
-    known = {*map("".join, _ASSIGNED.findall(code))}
+    """Return the caller's variables that a script reads, and neither sets first nor gets."""
+    known = _assigned(code)
     known |= {name for key in ("environment", "secrets") for name in task.get(key, definition.variables, {})}
     read = dict.fromkeys(map("".join, _READ.findall(code)))
     return [

@@ -175,6 +175,18 @@ def test_slurms_variables_and_directory(tmp_path):
         ("echo $MODE", "it"),
         ("srun python3 train.py", "lib/options.py"),
         ('python3 "$SLURM_SUBMIT_DIR/train.py"', "lib/options.py"),
+        ('if [ -z "$MODE" ]; then MODE=debug; fi', "it"),
+        ("export MODE=src:$MODE", "it"),
+        ('echo "MODE=[$MODE]"', "it"),
+        ("echo MODE=?; python3 train.py", "lib/options.py"),
+        ("DATA=data.csv; python3 train.py", "lib/options.py"),
+        ("python3 member.py", "lib/options.py"),
+        ("python3 -m lib.options", "lib/options.py"),
+        ("cd lib; python3 options.py", "lib/options.py"),
+        ("./tool", "tool"),
+        ("source ./notes.md", "notes.md"),
+        ("tar czf a.tgz notes.md ./notes.md", ""),
+        ("MODE=a; MODE=$MODE:b; echo $MODE", ""),
         ("MODE=quick python3 train.py", ""),
         ("python3 other.py", ""),
         ("#SBATCH --export=NONE\npython3 train.py", ""),
@@ -186,15 +198,27 @@ def test_a_slurm_script_that_would_miss_its_callers_variable_is_refused(text, re
     monkeypatch.chdir(tmp_path)
     (tmp_path / "lib").mkdir()
     (tmp_path / "train.py").write_text("from lib.options import MODE")
+    (tmp_path / "member.py").write_text("from lib import (\n    a,\n    options,\n)")
+    (tmp_path / "data.csv").write_text("".join(f"{number},{number}.5\n" for number in range(10_000)))
+    (tmp_path / "notes.md").write_text("Set $MODE.")
+    (tmp_path / "tool").write_text("#!/bin/sh\necho $MODE")
     (tmp_path / "other.py").write_text("os.getenv('HOME'), os.getenv('NOT_SET_ANYWHERE')")
     (tmp_path / "lib/options.py").write_text("MODE=os.environ.get('MODE', 'quick')")
     (tmp_path / "a.sh").write_text(f"#SBATCH -t 1\n{text}")
     with (
-        pytest.raises(Exception, match=f"{reader} reads MODE, .*--export=MODE ") if reader else nullcontext()
+        pytest.raises(Exception, match=f"{reader} reads MODE, .*secrets.*--export=MODE .*in the clear")
+        if reader
+        else nullcontext()
     ):
         assert "full" not in str(
             load_job("a.sh").steps[0].definition["containerDefinitions"][0].get("environment")
         )
+
+
+def test_a_slurm_script_with_too_much_code_to_check_is_refused(monkeypatch):
+    monkeypatch.setattr("synod.jobs.surprises.FILES_MAX", 1)
+    with pytest.raises(InputInvalid, match="too much code"):
+        read("#SBATCH -t 1\npython3 a.py", directory="/", read=lambda _path: "import b, c")
 
 
 def test_a_slurm_script_gets_only_the_variables_that_it_exports(tmp_path):
