@@ -138,6 +138,11 @@ class LocalTask:
         return next(container for container in self.containers if container.name == name)
 
     @property
+    def main(self) -> ContainerDefinition:
+        """Return the container that does a job's work: the first essential one."""
+        return next((each for each in self.containers if each.essential), self.containers[0])
+
+    @property
     def is_process(self) -> bool:
         return self.runtime == PROCESS
 

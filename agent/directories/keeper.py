@@ -279,9 +279,9 @@ class DirectoryKeeper:
             if has_run(status) and _has_entries(f"{home}/{CHECKPOINT}"):
                 saved = await self._save(local, Content.CHECKPOINT, [_tree(local, home / CHECKPOINT)], saved)
             if may_have_succeeded(local, status) and not saved.failure:
-                saved = await self._save_output(local, home, saved, may_evict=True)
+                saved = await self._save_output(local, status, home, saved, may_evict=True)
             elif has_left_work(status) and is_of_this_boot(home):
-                saved = await self._save_failed(local, home, saved)
+                saved = await self._save_failed(local, status, home, saved)
             try:
                 if saved != NOTHING_SAVED:
                     await self._in_thread(partial(_write, home, saved))
@@ -304,7 +304,9 @@ class DirectoryKeeper:
         archive = Archive(task.job, task.step, task.index, task.attempt, Content.OUTPUT)
         return archive if self.store.find(archive, saved.output_bytes) else None  # or it is shared
 
-    async def _save_output(self, local: LocalTask, home: Path, saved: Saved, *, may_evict: bool) -> Saved:
+    async def _save_output(
+        self, local: LocalTask, status: TaskStatus, home: Path, saved: Saved, *, may_evict: bool
+    ) -> Saved:
         """Save a task's output with what it wrote in its private working directory.
 
         What is in a tagged directory may be a mere cache, so it never makes the save fail.
@@ -312,7 +314,8 @@ class DirectoryKeeper:
         limit = min(claim_bytes(local, []) or self.bytes_max, self.bytes_max)
         try:
             in_container = []
-            if self.engine is not None and writes_to_container(local):
+            was_created = any(it.runtime_id for it in status.containers if it.name == local.main.name)
+            if self.engine is not None and was_created and writes_to_container(local):
                 in_container = await copy_out(self.engine, local, home, self.bytes_max)
             for spare_bytes in (limit // 2, 0):
                 written = await self._written(local, home, spare_bytes)
@@ -329,9 +332,9 @@ class DirectoryKeeper:
             return replace(saved, failure=f"{NOT_SAVED}its working directory cannot be read: {_text(error)}")
         return replace(tried, left_out=listed_left_out([*written.left_out, *in_container]))
 
-    async def _save_failed(self, local: LocalTask, home: Path, saved: Saved) -> Saved:
+    async def _save_failed(self, local: LocalTask, status: TaskStatus, home: Path, saved: Saved) -> Saved:
         """Save what a task that failed has left. That neither hides why it failed, nor displaces results."""
-        tried = await self._save_output(local, home, NOTHING_SAVED, may_evict=False)
+        tried = await self._save_output(local, status, home, NOTHING_SAVED, may_evict=False)
         why = tried.failure.partition(": ")[2]
         not_kept = why and f"its files are not kept: {why}"
         return replace(saved, output_bytes=tried.output_bytes, left_out=tried.left_out, not_kept=not_kept)

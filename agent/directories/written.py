@@ -16,10 +16,10 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from agent.decide.container_files import ENVIRONMENT_MARKS
+from agent.decide.container_files import ENVIRONMENT_MARKS, given_files
 from agent.decide.model import LocalTask
 from agent.directories.archives import Tree, link_within
-from agent.host.job_directories import FILES, OUTPUT
+from agent.host.job_directories import FILES, IN_CONTAINER, OUTPUT
 from agent.host.trees import entries, is_local
 from agent.process.checkpoints import aliases_of
 from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, Type, on_disk, shown
@@ -45,7 +45,7 @@ def written_in(local: LocalTask, home: Path) -> list[Path]:
     if (task := local.task.job) is None:
         return []
     directories = [home / name for name in (FILES, OF_CONTAINER) if os.access(f"{home}/{name}", os.F_OK)]
-    with suppress(OSError), os.scandir(work := home.parent / local.containers[0].name / "work") as listing:
+    with suppress(OSError), os.scandir(work := home.parent / local.main.name / "work") as listing:
         directories += [work] * any(file.name != task.script for file in listing)
     return directories
 
@@ -55,10 +55,10 @@ def find_written(local: LocalTask, home: Path, tick: Callable[[], None], spare_b
 
     ``spare_bytes``: for what is in tagged directories. Blocks; raises ``OSError`` and ``StoreError``.
     """
-    assert local.task.job is not None
-    directories, script = written_in(local, home), local.task.job.script or ""
-    trees = [Tree(top, aliases_of(local, FILES) if top.name == FILES else ()) for top in directories]
-    searches = [_Search(tree, script, tick, spare_bytes) for tree in trees]
+    trees = [
+        Tree(top, aliases_of(local, FILES) if top.name == FILES else ()) for top in written_in(local, home)
+    ]
+    searches = [_Search(tree, local, tick, spare_bytes) for tree in trees]
     new = [search.new_paths() for search in searches]
     written = [f"{tree.directory}/{path}" for tree, paths in zip(trees, new, strict=True) for path in paths]
     copied = _copied(written, f"{home}/{OUTPUT}", tick) if written else set()
@@ -73,13 +73,21 @@ def find_written(local: LocalTask, home: Path, tick: Callable[[], None], spare_b
 class _Search:
     """Of one directory. All of a copy without a manifest is new: a sandbox's, or one that 1.1.0 made."""
 
-    def __init__(self, tree: Tree, script: str, tick: Callable[[], None], spare_bytes: int) -> None:
-        self._tree, self._script, self._tick, self._spare_bytes = tree, script, tick, spare_bytes
+    def __init__(self, tree: Tree, local: LocalTask, tick: Callable[[], None], spare_bytes: int) -> None:
+        assert local.task.job is not None
+        self._tree, self._tick, self._spare_bytes = tree, tick, spare_bytes
+        self._given = {local.task.job.script or ""}
+        self._hidden: tuple[str, ...] = (".",)
+        """How the paths begin that may be hidden in the task's ``HOME``: caches and credentials."""
         self._sent, self._sent_at = dict[str, Entry](), 0
-        self._is_home = tree.directory.name != FILES
-        """Whether it may be the task's ``HOME`` too, in which programs hide caches and credentials."""
         self.left_out, self.has_caches = list[str](), False
-        if not self._is_home and exists(sent := tree.directory.with_name(SENT)):
+        if tree.directory.name != FILES:
+            return
+        copy = f"{IN_CONTAINER}/{FILES}/"
+        self._given |= {it.removeprefix(copy) for it in given_files(local.containers, local.main)}
+        homes = (it.value.rstrip("/") for it in local.main.environment if it.name == "HOME")
+        self._hidden = tuple(f"{it}/.".removeprefix(copy) for it in homes)
+        if exists(sent := tree.directory.with_name(SENT)):
             self._sent = {os.fsdecode(it.path): it for it in Manifest.unpack(sent.read_bytes()).entries}
             self._sent_at = sent.stat().st_mtime_ns
 
@@ -105,7 +113,7 @@ class _Search:
             with os.scandir(top / (parent := due.popleft())) as listing:
                 for file in listing:
                     self._tick()
-                    if (path := parent + file.name) == self._script:
+                    if (path := parent + file.name) in self._given:
                         continue
                     if self._is_left_out(path, file):
                         self.left_out.append(path)
@@ -119,7 +127,7 @@ class _Search:
                         yield path, file.stat(follow_symlinks=False)
 
     def _is_left_out(self, path: str, file: os.DirEntry[str]) -> bool:
-        if self._is_home and path.startswith("."):
+        if path.startswith(self._hidden):
             return True
         if file.is_dir(follow_symlinks=False):
             return (

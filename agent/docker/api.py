@@ -12,12 +12,14 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import re
 import ssl
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Protocol, cast
+from urllib.parse import quote
 
 import httpx
 import trio
@@ -261,7 +263,10 @@ class DockerApi(trio.abc.AsyncResource):
         return max(int(json.loads(body or b"{}").get("SizeRw") or 0), 0)
 
     async def changes(self, container: str) -> list[str]:
-        """Return the paths that a container created or changed, outside of its mounts."""
+        """Return the paths that a container created or changed, outside of its mounts.
+
+        Each byte of a name that is not UTF-8 comes as U+FFFD.
+        """
         found = await self._get(f"/containers/{container}/changes", limit_s=CREATE_S_MAX)
         return [each["Path"] for each in found or () if each["Kind"] != _DELETED]
 
@@ -385,10 +390,19 @@ class DockerApi(trio.abc.AsyncResource):
 
     async def read_archive(self, container: str, path: str, send: Callable[[bytes], Awaitable[None]]) -> None:
         """Send a path of a container as a tar stream."""
-        where, plain = f"/containers/{container}/archive", {"Accept-Encoding": "identity"}
-        async with self._stream("GET", where, params={"path": path}, headers=plain) as response:
+        plain = {"Accept-Encoding": "identity"}
+        async with self._stream("GET", _archive_of(container, path), headers=plain) as response:
             async for data in response.aiter_raw():
                 await send(data)
+
+    async def link_target(self, container: str, path: str) -> str:
+        """Return the real path that a link in a container leads to; "" if it is no link, or a broken one."""
+        try:
+            async with self._stream("HEAD", _archive_of(container, path), limit_s=CREATE_S_MAX) as response:
+                facts = json.loads(base64.b64decode(response.headers["X-Docker-Container-Path-Stat"]))
+        except DockerRefused:  # a loop, or a file in place of a directory, is not a 404
+            return ""
+        return str(facts.get("linkTarget") or "")
 
     async def write_archive(self, container: str, path: str, tar: AsyncIterable[bytes]) -> None:
         """Unpack a tar stream at a path of a container."""
@@ -465,6 +479,11 @@ class DockerApi(trio.abc.AsyncResource):
         self._prefix = None
         other = await self.version_prefix()
         return other if other != prefix else None
+
+
+def _archive_of(container: str, path: str) -> str:
+    """A file's name need not be UTF-8."""
+    return f"/containers/{container}/archive?path={quote(os.fsencode(path), safe='')}"
 
 
 class Progress:

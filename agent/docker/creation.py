@@ -19,7 +19,7 @@ from agent.docker.api import DockerApi, DockerRefused, DockerTimeout
 from agent.docker.bounds import bounded
 from agent.docker.bridges import Bridges, tenant_of
 from agent.docker.confined import confined
-from agent.docker.directories import with_directories
+from agent.docker.directories import with_directories, with_own_temporary
 from agent.docker.engines import Engine
 from agent.docker.failures import FROM_DAEMON, Failed, discard
 from agent.docker.fetch import Fetchers
@@ -138,6 +138,8 @@ class Creator:
         is_confined = self.is_confined or local.task.confined
         config = bounded(config, local, container, self.bounds, self.in_slice, is_confined=is_confined)
         config = with_directories(config, local, self._task_folder(local.id))
+        start_of_image = (of_image or {}).get("WorkingDir") or "/"
+        config = with_own_temporary(config, local, self._task_folder(local.id), start_of_image)
         config = mesos.with_sandbox(config, local, self._task_folder(local.id), bindings, self.link.address())
         config = firelens.routed(config, local, container, self._task_folder(local.id) / firelens.FOLDER)
         if is_confined:

@@ -7,7 +7,8 @@ from typing import Any
 
 from agent.decide.model import LocalTask
 from agent.docker.failures import Failed
-from agent.host.job_directories import FILES, IN_CONTAINER, INPUTS, VARIABLES, create
+from agent.host import temporary
+from agent.host.job_directories import FILES, IN_CONTAINER, INPUTS, VARIABLES, create, create_home
 from journal.util.files import is_dir, is_symlink
 
 
@@ -27,6 +28,26 @@ def with_directories(config: dict[str, Any], local: LocalTask, task_folder: Path
         **config,
         "Env": [*config["Env"], *(f"{VARIABLES[name]}={IN_CONTAINER}/{name}" for name in paths)],
         "HostConfig": {**host, "Mounts": [*host.get("Mounts", ()), *mounts]},
+    }
+
+
+def with_own_temporary(
+    config: dict[str, Any], local: LocalTask, task_folder: Path, start_of_image: str
+) -> dict[str, Any]:
+    """Move the ``TMPDIR`` of a job's container that starts in it, and so keeps it. Raises ``OSError``."""
+    start = PurePosixPath(config.get("WorkingDir") or start_of_image)
+    usual = f"TMPDIR={temporary.IN_CONTAINER}"
+    is_shared = usual in config["Env"] and start.is_relative_to(temporary.IN_CONTAINER)
+    if local.task.job is None or local.definition.sandbox is not None or not is_shared:
+        return config
+    (source := create_home(task_folder) / temporary.NAME).mkdir(exist_ok=True)
+    source.chmod(0o1777)
+    host, target = config["HostConfig"], f"{IN_CONTAINER}/{temporary.NAME}"
+    mount = {"Type": "bind", "Source": str(source), "Target": target}
+    return {
+        **config,
+        "Env": [f"TMPDIR={target}" if it == usual else it for it in config["Env"]],
+        "HostConfig": {**host, "Mounts": [*host.get("Mounts", ()), mount]},
     }
 
 

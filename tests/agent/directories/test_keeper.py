@@ -294,7 +294,7 @@ async def test_room_in_a_quota_is_made_again_when_another_task_has_taken_it(tmp_
             await keeper._store(ARCHIVE, [Tree(tmp_path / "output")], Mock(), MIB)
 
 
-async def finished(keeper, local, code, **files):
+async def finished(keeper, local, code, runtime_id="1", **files):
     """Return the report of a task that has written files of these sizes."""
     home = create_home(keeper.task_folder(local.id))
     for path, size in files.items():
@@ -303,7 +303,11 @@ async def finished(keeper, local, code, **files):
     status = TaskStatus(
         last_status=LastStatus.STOPPED,
         stop_code=StopCode.ESSENTIAL_CONTAINER_EXITED,
-        containers=(ContainerStatus(name="main", last_status=LastStatus.STOPPED, exit_code=code),),
+        containers=(
+            ContainerStatus(
+                name="main", last_status=LastStatus.STOPPED, exit_code=code, runtime_id=runtime_id
+            ),
+        ),
     )
     return await eventually(lambda: keeper.finish(local, status))
 
@@ -327,6 +331,21 @@ async def test_a_container_whose_files_cannot_be_read_from_its_engine_runs_again
     async with keeping(tmp_path) as (_journal, keeper), DockerApi(tmp_path / "gone.sock") as engine:
         keeper.engine = engine
         assert (await finished(keeper, replace(task(), runtime="docker"), 0)).was_interrupted
+
+
+async def test_a_container_that_was_never_created_is_not_read(tmp_path):
+    async with keeping(tmp_path) as (_journal, keeper), DockerApi(tmp_path / "gone.sock") as engine:
+        keeper.engine = engine
+        status = await finished(keeper, replace(task(), runtime="docker"), 1, runtime_id=None)
+        assert not status.not_kept
+
+
+async def test_a_container_whose_files_take_too_long_to_read_has_failed(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.directories.containers.COPY_S_MAX", 0)
+    async with keeping(tmp_path) as (_journal, keeper):
+        keeper.engine = Mock(inspect=lambda _name: trio.Event().wait())
+        status = await finished(keeper, replace(task(), runtime="docker"), 0)
+        assert "took over 0 s" in status.containers[0].reason and not status.was_interrupted
 
 
 async def test_expired_data_is_no_credit_when_the_disk_is_low_later(tmp_path, monkeypatch):

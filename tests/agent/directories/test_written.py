@@ -9,12 +9,14 @@ import pytest
 from agent.decide.container_files import choose, requests
 from agent.directories.written import SENT, find_written
 from agent.store.manifest import Entry, Manifest, Type
+from cluster.records import ContainerDefinition, KeyValue
+from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions, File
 from cluster.records.tasks import JobTask
 from tests.support.agent.processes import local_task
 
 
-def found(home, spare_bytes=0, script=""):
-    local, job = local_task("true"), JobTask(job="j", step="s", index=0, attempt=1, script=script)
+def found(home, spare_bytes=0, script="", local=None):
+    local, job = local or local_task("true"), JobTask(job="j", step="s", index=0, attempt=1, script=script)
     return find_written(replace(local, task=replace(local.task, job=job)), home, lambda: None, spare_bytes)
 
 
@@ -99,6 +101,45 @@ def test_a_tagged_directory_is_kept_from_the_top_as_far_as_there_is_room(tmp_pat
 def test_what_counts_of_a_containers_changes(top, paths, kept, named):
     choice = choose(paths.split(), top, ["/synod/output"], "job.sh")
     assert (sorted(choice.files), choice.left_out) == (kept.split(), named.split())
+
+
+@pytest.mark.parametrize(
+    ("top", "paths", "kept", "named"),
+    [
+        ("/app", "/app/key /app/d/key", "/app/d/key", ""),
+        ("/", "/moved/key /moved/a", "/moved/a", "/moved/key"),
+        ("/", "/w/.aws/credentials /w/.netrc /w/a /w/d/.b", "/w/a /w/d/.b", "/w/.aws /w/.netrc"),
+        ("/home", "/home/u/.ssh/id /home/u/a", "/home/u/a", "u/.ssh"),
+        ("/w/.jobs", "/w/.jobs/a", "/w/.jobs/a", ""),
+        ("/", "/scratch/a", "", "/scratch"),
+    ],
+)
+def test_a_containers_secrets_and_scratch_files_are_no_results(top, paths, kept, named):
+    choice = choose(paths.split(), top, [], given=["/app/key"], homes=["/w"], temporary="/scratch")
+    assert (sorted(choice.files), choice.left_out) == (kept.split(), named.split())
+
+
+def test_secrets_in_a_copy_of_the_files_are_no_results(tmp_path):
+    create(tmp_path / ".job/files", "key home/.netrc home/a .b")
+    options = ContainerOptions(secret_files=(File(path="/synod/files/key", content="k"),))
+    home = KeyValue(name="HOME", value="/synod/files/home")
+    local = local_task("true", docker_labels={OPTIONS_LABEL: options.label()}, environment=(home,))
+    assert files(found(tmp_path / ".job", local=local)) == [".b", "home/a"]
+
+
+def test_the_results_are_those_of_the_first_essential_container(tmp_path):
+    create(tmp_path, "init/work/a main/work/b")
+    local, init = local_task("true"), ContainerDefinition(name="init", essential=False)
+    local = replace(
+        local, definition=replace(local.definition, container_definitions=(init, *local.containers))
+    )
+    assert files(found(tmp_path / ".job", local=local)) == ["b"]
+
+
+@pytest.mark.parametrize(("top", "count"), [("/d", 100), ("/", 1_500)])
+def test_many_files_take_one_call(top, count):
+    paths = sorted(f"{top.rstrip('/')}/{number}" for number in range(count))
+    assert [*requests(paths, ["/synod/output"])] == [(top, paths)]
 
 
 def test_many_files_are_read_with_their_directory_unless_it_has_a_mount():

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.docker.directories import with_own_temporary
 from agent.docker.spec import create_config
 from agent.host import temporary
 from agent.process import spec
@@ -62,6 +63,14 @@ def test_a_sandbox_has_its_scratch_space(base, monkeypatch):
     monkeypatch.setattr(spec, "guarded", lambda made, *_: made)
     local = of_job()
     assert of_process(replace(local, definition=replace(local.definition, sandbox=Sandbox())), base) == "/tmp"
+
+
+@pytest.mark.parametrize(("start", "path"), [("/tmp/", "/synod/tmp"), ("/", "/tmp")])
+def test_a_containers_scratch_files_are_not_in_its_working_directory(tmp_path, start, path):
+    config = create_config(local := of_job(), local.main, instance="i")
+    config = with_own_temporary(config, local, tmp_path, start)
+    assert [it for it in config["Env"] if it.startswith("TMPDIR=")] == [f"TMPDIR={path}"]
+    assert [it["Target"] for it in config["HostConfig"]["Mounts"]] == [path] * (path != "/tmp")
 
 
 def test_a_container_has_tmp_unless_it_or_its_image_sets_another():

@@ -1,8 +1,11 @@
 """Scripts behave as jobs as they do in a shell, on machines with their directory (near) and without (far)."""
 
+import io
+import os
 import shutil
 import stat
 import subprocess
+import tarfile
 import tempfile
 from dataclasses import replace
 from pathlib import Path
@@ -14,12 +17,15 @@ from agent.directories.archives import TooLarge
 from agent.directories.containers import copy_out
 from agent.directories.written import OF_CONTAINER
 from agent.docker.api import DockerApi
+from agent.docker.options import complete
 from agent.docker.spec import container_name
+from cluster.records import ContainerDefinition
+from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions, File
 from cluster.records.tasks import JobTask
 from tests.agent.directories.driven import CONFINED, PLAIN
 from tests.agent.store.scripts import PROJECT, SAID_BEFOREHAND, SCRIPTS
 from tests.agent.store.test_files_travel import cluster, job_file, on, project, run_without, synod
-from tests.dockerd import IMAGE
+from tests.dockerd import IMAGE, image_tar
 from tests.harness.sets import long
 from tests.support.agent.processes import local_task
 
@@ -276,8 +282,73 @@ async def test_what_a_container_changed_in_its_working_directory_is_copied(
         await engine.remove(container)
 
 
+def image_with_link():
+    with tarfile.open(fileobj=(packed := io.BytesIO(image_tar(**{"srv/data/seed": b"1"}))), mode="a") as tar:
+        link = tarfile.TarInfo("app")
+        link.type, link.linkname = tarfile.SYMTYPE, "srv"
+        tar.addfile(link)
+    return packed.getvalue()
+
+
+@pytest.mark.parametrize("listing", ["layer", "engine"])
+@pytest.mark.parametrize("start", ["/app", "/"])
+async def test_all_results_and_no_secrets_are_copied_through_links_and_from_volumes(
+    docker, tmp_path, monkeypatch, listing, start
+):
+    if listing == "engine":
+        monkeypatch.setattr("agent.directories.containers.os.geteuid", lambda: 1)
+    script = """cd /app; test -s key; touch $(seq 150) $(printf 'caf\\351 caf\\350')
+        touch -d 2020-01-01 data/old
+        mkdir $HOME; touch $HOME/.netrc; [ $START != / ] || (cd /; touch $(seq 150))"""
+    secrets = (
+        *(File(path=path, content="k") for path in ("/app/key", "/app/data/key")),
+        File(path="/app/mounted", content="k", is_mounted=True),
+    )
+    options = ContainerOptions(files=(File(path="/app/settings"),), secret_files=secrets)
+    local = local_task(
+        "true", task=f"links-{listing}-{len(start)}", docker_labels={OPTIONS_LABEL: options.label()}
+    )
+    containers = (ContainerDefinition(name="init", essential=False), *local.containers)
+    local = replace(
+        local,
+        task=replace(local.task, job=JobTask(job="j", step="s", index=0, attempt=1)),
+        definition=replace(local.definition, container_definitions=containers),
+    )
+    (tmp_path / "mounted").write_text("secret")
+    config = {
+        "Image": "with-link:1",
+        "Cmd": ["sh", "-ec", script],
+        "Env": ["HOME=/app/home", f"START={start}"],
+        "WorkingDir": start,
+        "Volumes": {"/srv/data": {}},
+        "HostConfig": {"NetworkMode": "none", "Binds": [f"{tmp_path}/mounted:/app/mounted:ro"]},
+    }
+    async with DockerApi(docker.socket) as engine:
+        await engine.import_image(image_with_link(), "with-link", "1")
+        container = await engine.create(container_name(local.id, "main"), config)
+        await complete(engine, local.container("main"), {"Id": container}, {"k": "secret"})
+        await engine.start(container)
+        assert await engine.wait(container, 60) == 0
+        monkeypatch.setattr(engine, "read_archive", calls := Mock(wraps=engine.read_archive))
+        await copy_out(engine, local, tmp_path, 1 << 20)
+        assert calls.call_count <= 4 and not await engine.inspect(f"synod-unchanged-{container}")
+        await engine.remove(container)
+        await engine.remove_image("with-link:1")
+    numbers = {*map(str, range(1, 151))}
+    kept = {*numbers, "data/old", os.fsdecode(b"caf\xe9"), os.fsdecode(b"caf\xe8")}
+    kept = {*numbers, *(f"srv/{it}" for it in kept)} if start == "/" else kept
+    top = tmp_path / OF_CONTAINER
+    assert {str(it.relative_to(top)) for it in top.rglob("*") if it.is_file()} == kept
+
+
 @pytest.mark.parametrize(
-    "keys", [f"image: '{IMAGE}'", f"sandbox: true, {on(PLAIN)}", long(f"sandbox: true, image: '{IMAGE}'")]
+    "keys",
+    [
+        f"image: '{IMAGE}'",
+        f"image: '{IMAGE}', container: {{workingDirectory: /tmp}}",
+        f"sandbox: true, {on(PLAIN)}",
+        long(f"sandbox: true, image: '{IMAGE}'"),
+    ],
 )
 def test_a_task_with_a_root_of_its_own_keeps_what_it_wrote_without_files(project, synod, keys):
     file = job_file(project, f"command: 'echo answer >result.txt; touch $TMPDIR/scratch', {keys}")
