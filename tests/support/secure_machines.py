@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from synod.local.commands import overridden
 from synod.local.state import free_ports
 from tests.synod.cli.conftest import Done, synod_alone
 
@@ -36,7 +37,7 @@ class Machines:
         [place] = [words.index(option) + 1 for option in ("--dir", "--identity") if option in words]
         words[place] = str(self.folder / what)
         with (self.folder / f"{what}.log").open("ab") as log:
-            command = [sys.executable, "-m", "synod", *words, *more]
+            command = [sys.executable, "-m", "synod", *overridden(words, more)]
             if source is not None:
                 command = ["env", f"--chdir={source}", f"PYTHONPATH={source}", *command]
             self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))

@@ -69,7 +69,10 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             print(json.dumps([operation, params]), file=boto.stdin, flush=True)
             return json.loads(boto.stdout.readline())
 
-        ecs("register_task_definition", **DEFINITION)
+        # No host has Docker. A log group's lines would keep the last machine, as no worker is permanent.
+        _with_group, plain = DEFINITION["containerDefinitions"]
+        containers = [plain | {"dockerLabels": {"io.synod.runtime": "process"}}]
+        ecs("register_task_definition", **{**DEFINITION, "containerDefinitions": containers})
         yield Site(server, new_host, ecs)
 
 
