@@ -152,7 +152,7 @@ def test_a_kill_for_memory_is_named_even_before_docker_watches_the_container(sit
 def test_a_child_that_is_killed_for_memory_means_the_same_in_both_runtimes(site: Site) -> None:
     step = {"command": f"{ALLOCATE}; true", "memory": 32}
     job = {"name": "greedy", "tasks": {"process": step, "container": step | {"image": IMAGE}}}
-    site.run("job", "run", site.file("greedy.yaml", job), "--wait")
+    site.run("job", "run", site.job_file(job), "--wait")
     process, container = site.json("job", "attempts", "greedy")["attempts"]
     assert process["state"] in ("SUCCEEDED", "FAILED")
     assert (process["state"], process["exit_code"]) == (container["state"], container["exit_code"])
@@ -164,7 +164,7 @@ def test_a_task_that_fills_the_disk_is_stopped_and_no_other(site: Site, image: d
     place = "/tmp" if image else "/var/tmp"  # Debian keeps its own /tmp in memory
     fill = f"cd {place}; i=0; while :; do i=$((i + 1)); fallocate -l 256M fill.$i; sleep 0.1; done"
     job = {"name": "filler", "tasks": {"fill": {"command": fill, **image}}}
-    site.run("job", "run", site.file("filler.yaml", job), "--wait")
+    site.run("job", "run", site.job_file(job), "--wait")
     assert DISK_PRESSURE in site.json("job", "attempts", "filler")["attempts"][0]["reason"]
     site.synod("put", "still", "writable")
     site.guest.ok("rm -f /var/tmp/fill.*")  # a process's closed files stay, and the agent warns until they go
@@ -206,13 +206,13 @@ def test_the_kernels_wireguard_carries_containers_to_another_machine(site: Site,
     serve = f"cd {tmp_path}; busybox httpd; hostname -I > address; sleep 900"
     far = {"command": serve, "constraints": "attribute:place == router", **own_address}
     with neighbour(site, tmp_path):
-        site.synod("job", "run", site.file("far.yaml", {"name": "far", "tasks": {"serve": far}}))
+        site.synod("job", "run", site.job_file({"name": "far", "tasks": {"serve": far}}))
         address, *_ = until(lambda: (tmp_path / "address").read_text().split(), "it serves", 300)
         until(lambda: guest.ok("ip route | grep 'dev sytn.*w '"), "the tunnel is routed", 300)
         assert guest.ok("ip link show type wireguard")
         step = {"image": IMAGE, "command": f"wget -O /dev/null http://{address}/large"}
         steps = {"bridge": step, "own-address": step | own_address}
-        site.synod("job", "run", site.file("across.yaml", {"name": "across", "tasks": steps}), "--wait")
+        site.synod("job", "run", site.job_file({"name": "across", "tasks": steps}), "--wait")
         _device, _peer, received, _sent = guest.ok("wg show all transfer").split()
         assert int(received) > len(steps) * size
         site.synod("job", "cancel", "far")

@@ -109,7 +109,7 @@ class Site:
         self.synod("service", "create", "web", *web, "--", "sh", "-c", server(f"http://{OUTSIDE}:5000/v2/"))
         self.synod("apply", self.file("compose.yaml", COMPOSE))
         self.synod("expose", "shop-app", "--port", 8081)
-        self.synod("job", "run", self.file("long.yaml", JOB))
+        self.synod("job", "run", self.job_file(JOB))
         until(self.volume, "the database has its data")
         self.attach()
         self.is_well()
@@ -218,3 +218,7 @@ class Site:
     def file(self, name: str, content: object) -> str:
         (self.guest.folder / name).write_text(json.dumps(content))
         return str(self.guest.folder / name)
+
+    def job_file(self, job: dict[str, Any]) -> str:
+        """Write a job that takes no files with it: the guest's disk is in the same folder."""
+        return self.file(f"{job['name']}.yaml", job | {"files": False})
