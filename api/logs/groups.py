@@ -73,7 +73,7 @@ def owner_of(api: Api, group: str) -> str:
 def need_on(call: Call[Arns], stream: str = "", *, group: str = "") -> Need:
     """Return the permission for a call on its group, or on one stream of it."""
     resource = f"log-group:{group or name_of(call)}:log-stream:{stream}"
-    return Need(f"logs:{call.operation}", call.arns.arn("logs", resource))
+    return Need(f"logs:{call.operation}", call.arns.arn("logs", resource), checks_streams=True)
 
 
 def reader_of(call: Call[Arns]) -> LogAgents:

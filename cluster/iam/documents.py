@@ -49,6 +49,8 @@ class Need(NamedTuple):
     """The ARN of what it would do it to; ``*`` where it is to nothing by name."""
     context: Mapping[str, str] = MappingProxyType({})
     """What conditions may ask for, by key in lower case, such as ``ecs:cluster``."""
+    checks_streams: bool = False
+    """Whether the call checks each log stream that it uses. If not, a Deny of one covers its whole group."""
 
 
 class Verdict(Enum):
@@ -85,10 +87,16 @@ class Statement(NamedTuple):
     def fits(self, need: Need) -> bool:
         return (
             _is_among(need.action, self.actions)
-            and any(self._covers(resource, need.resource) for resource in self.resources)
+            and any(self._covers(self._widened(pattern, need), need.resource) for pattern in self.resources)
             and all(self._holds(each, need.context.get(each.key)) for each in self.conditions)
             and not (self.unless and any(exception.fits(need) for exception in self.unless))
         )
+
+    def _widened(self, pattern: str, need: Need) -> str:
+        """Turn a Deny of some log streams into one of their group, if the need may mean any stream."""
+        if self.allows or need.checks_streams or not need.resource.endswith(_STREAMS):
+            return pattern
+        return "".join(pattern.partition(_STREAMS)[:2])
 
     def _holds(self, condition: Condition, value: str | None) -> bool:
         if value is None:
@@ -97,8 +105,6 @@ class Statement(NamedTuple):
 
     def _covers(self, pattern: str, arn: str) -> bool:
         """All regions name the same things. So do partitions and accounts, but only a Deny spans those."""
-        if not self.allows and arn.endswith(_STREAMS):  # no stream is named, so any may be meant
-            pattern = "".join(pattern.partition(_STREAMS)[:2])
         return _arn_fits(in_any_region(pattern) if self.allows else everywhere(pattern), arn)
 
 

@@ -81,11 +81,9 @@ class Logs:
         events = [{"timestamp": NOW + at, "message": str(at)} for at in times]
         return await self.call("PutLogEvents", **STREAM | stream, logEvents=events)
 
-    async def get(self, *, forward=True):
-        found, token = [], {}
-        while (page := await self.call("GetLogEvents", **STREAM, startFromHead=forward, limit=2, **token))[
-            "events"
-        ]:
+    async def get(self, *, forward=True, **stream):
+        found, token, asked = [], {}, STREAM | stream | {"startFromHead": forward, "limit": 2}
+        while (page := await self.call("GetLogEvents", **asked, **token))["events"]:
             found += [event["message"] for event in page["events"]][:: 1 if forward else -1]
             token = {"nextToken": page["nextForwardToken" if forward else "nextBackwardToken"]}
         return " ".join(found)
@@ -204,7 +202,7 @@ async def test_a_deny_on_a_stream_holds_for_reading(tmp_path, monkeypatch):
         rules = {"Allow": "*", "Deny": f"{ARN}:log-stream:s*"}
         statements = [{"Effect": it, "Action": "logs:*", "Resource": arn} for it, arn in rules.items()]
         call_with(monkeypatch, {"Statement": statements})
-        assert await logs.filter() == "2"
+        assert await logs.filter() == await logs.get(logStreamName="open") == "2"
         with pytest.raises(Failed, match="AccessDenied"):
             await logs.get()
 
