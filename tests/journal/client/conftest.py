@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from journal.sync import connect
 from synod.local import LocalCluster
 
 
@@ -17,6 +18,8 @@ def processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster
     cluster.start()
     try:
         cluster.wait_ready(30.0)
+        with connect(cluster.endpoints) as journal:  # some tests compact, so none may need the whole history
+            journal.compact(journal.put(b"start", b""), force=True)
         yield cluster
     finally:
         cluster.stop()
