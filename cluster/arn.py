@@ -46,3 +46,8 @@ def name_in(text: str, service: str, prefix: str = "") -> str | None:
     if arn is None or arn.service != service or not arn.resource.startswith(prefix):
         return None
     return arn.resource[len(prefix) :] or None
+
+
+def cluster_in(text: str) -> str | None:
+    """Return the name in a cluster's ARN; None for any other text."""
+    return name_in(text, "ecs", "cluster/")

@@ -14,7 +14,7 @@ from api.core.calls import Api
 from api.core.ports import Call, Dialect, as_text
 from api.core.routes import Visit
 from api.ecs.arns import EcsArns
-from cluster.arn import name_in
+from cluster.arn import cluster_in
 from journal.http import Reply, text
 
 JSON = "application/json; charset=UTF-8"
@@ -67,7 +67,7 @@ def filters(visit: Visit, known: Collection[str], unsupported: str) -> dict[str,
 
 def cluster_named(given: str) -> str:
     """Return the name of a cluster that is given by name or ARN. Raises ``ApiError``."""
-    name = name_in(given, "ecs", "cluster/") or given
+    name = cluster_in(given) or given
     if not re.fullmatch(r"[\w-]{1,255}", name, re.ASCII):
         raise invalid("Invalid cluster ARN or name")
     return name

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from api.auth.policy.charging import denied
 from api.auth.policy.principals import as_owner_refusal
 from api.core.calls import Call
-from cluster.arn import name_in
+from cluster.arn import cluster_in
 from cluster.records import events
 from cluster.records.events import Rule, TargetPayer
 from cluster.state import ClusterState
@@ -36,7 +36,7 @@ async def followers(journal: Journal, state: ClusterState) -> list[Follower]:
             task = target.get("EcsParameters", {}).get("TaskDefinitionArn", "").rpartition("/")[2]
             # A job definition's number is used again after it was deleted, so naming one does not help.
             job = target.get("BatchParameters", {}).get("JobDefinition", "").rpartition("/")[2]
-            clusters = name_in(target["Arn"], "ecs", "cluster/") or payer.cluster, *payer.other_clusters
+            clusters = cluster_in(target["Arn"]) or payer.cluster, *payer.other_clusters
             if not payer.confined and (family := task or job.partition(":")[0]):
                 found += (Follower(label, cluster, family, not task) for cluster in clusters)
     for cluster in state.cluster_names():

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from journal.util.files import is_file
 from journal.util.text import printable
 from synod.cli.client import AnyTarget, Json
 from synod.cli.common import read_input
@@ -81,7 +82,7 @@ def _path_of(file: str) -> str | None:
 
 def _code_in(path: str) -> str:
     with suppress(OSError):
-        if (file := Path(path)).is_file() and file.stat().st_size <= CODE_BYTES_MAX:
+        if is_file(file := Path(path)) and file.stat().st_size <= CODE_BYTES_MAX:
             return "" if b"\0" in (data := file.read_bytes()) else data.decode(errors="replace")
     return ""
 

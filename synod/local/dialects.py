@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from journal.util.endpoints import host_port
 from synod.local.api import health, trusted_by
-from synod.local.kinds import DIALECTS
+from synod.local.kinds import DIALECTS, kind_of
 from synod.local.state import HOST, NotReady, require_port
 
 if TYPE_CHECKING:
@@ -19,7 +19,8 @@ PLAINTEXT = "--allow-plaintext"
 
 def dialect_endpoints(cluster: LocalCluster, name: str) -> list[str]:
     """Return where a program's ports are planned; nothing if it is not."""
-    return [value for option, value in pairwise(cluster.extra(name)) if option in DIALECTS[name].ports]
+    port_options = DIALECTS[kind_of(name)].ports
+    return [value for option, value in pairwise(cluster.extra(name)) if option in port_options]
 
 
 def plan_dialect(

@@ -52,7 +52,7 @@ def test_a_new_target_has_time_to_start():
 def test_what_an_agent_reports_as_an_address_is_no_command():
     bad = [("1.1.1.1; disable frontend x", 80), ("fe80::1%a;b", 80), ("10.0.0.1", 70_000)]
     targets = [Target("web", "i", *address) for address in (("2001:DB8:0::1", 80), *bad)]
-    kept = reachable(Wanted((), {}, {"web": targets}, ()))
+    kept = reachable(Wanted((), {"web": TargetGroup(name="web", id="0")}, {"web": targets}, ()))
     assert [target.address for target in kept.targets["web"]] == ["2001:db8::1"]
     assert len(kept.troubles) == len(bad)
 
