@@ -1,9 +1,9 @@
-"""The upgrade under load, from the releases for which CI has no time."""
+"""The upgrade under load, in the cases for which CI has no time."""
 
 import pytest
 
 from tests.released import test_upgrade
-from tests.released.conftest import FIRST, THIRD
+from tests.released.conftest import FIRST, LATEST, SECOND, THIRD
 from tests.released.test_upgrade import Case
 
 pytestmark = [
@@ -12,8 +12,12 @@ pytestmark = [
         "case",
         [
             pytest.param(Case(FIRST, is_bare=True), id="first-by-hand"),
+            pytest.param(Case(SECOND), id="second-by-hand"),
             pytest.param(Case(THIRD), id="third-by-hand"),
             pytest.param(Case(THIRD, by_machine=True), id="third-by-machine"),
+            pytest.param(Case(LATEST, transport="grpcio"), id="latest-by-hand-grpcio"),
+            pytest.param(Case(LATEST, by_machine=True), id="latest-by-machine"),
+            pytest.param(Case(LATEST, by_machine=True, transport="grpcio"), id="latest-by-machine-grpcio"),
         ],
     ),
 ]

@@ -19,6 +19,8 @@ from tests.released.make import unpack
 
 HERE = Path(__file__).parent
 FIRST, SECOND, THIRD, FOURTH, FIFTH = "fb476e4", "45a87bd", "735d3f7d", "95b224d9", "8f899606"
+LATEST = "a095a1e3"
+"""Release 1.1.0. ``FIFTH`` is a little earlier, and has the same formats."""
 READY_S = 60.0
 
 
@@ -117,5 +119,11 @@ def fourth(tmp_path_factory: pytest.TempPathFactory) -> Released:
 
 @pytest.fixture(scope="session")
 def fifth(tmp_path_factory: pytest.TempPathFactory) -> Released:
-    """Return what 1.1.0 left."""
+    """Return the data of 1.1.0."""
     return shared(FIFTH, tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def latest(tmp_path_factory: pytest.TempPathFactory) -> Released:
+    """Return the source and the promises of 1.1.0."""
+    return shared(LATEST, tmp_path_factory)

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from tests.harness.sets import in_ci
-from tests.released.conftest import FIFTH, FIRST, FOURTH, SECOND, THIRD, Released, shared
+from tests.released.conftest import FIRST, FOURTH, LATEST, SECOND, THIRD, Released, shared
 from tests.released.promises import commands, described, exported, wire
 
 
-@pytest.fixture(params=[FIRST, SECOND, THIRD, FOURTH, FIFTH])
+@pytest.fixture(params=[FIRST, SECOND, THIRD, FOURTH, LATEST])
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Released:
     return shared(request.param, tmp_path_factory)
 
@@ -52,7 +52,7 @@ def test_everything_that_programs_import_is_called_as_it_was(release: Released) 
     assert not broken, "\n".join(broken)
 
 
-@pytest.mark.parametrize("release", in_ci(1, [FIFTH, FOURTH, THIRD, SECOND, FIRST]), indirect=True)
+@pytest.mark.parametrize("release", in_ci(1, [LATEST, FOURTH, THIRD, SECOND, FIRST]), indirect=True)
 def test_the_signature_of_every_name_that_any_module_exported_is_recorded(release: Released) -> None:
     """This compares a release's archive with its own record. Neither changes once it is made."""
     names, doors = list(exported(release.source())), release.promises["doors"]

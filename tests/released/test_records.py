@@ -16,7 +16,7 @@ def stored_form(source: Path) -> set[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", in_ci(1, ["fifth", "fourth", "third"]))
+@pytest.mark.parametrize("release", in_ci(1, ["latest", "fourth", "third"]))
 def test_every_field_and_enum_value_keeps_its_stored_name(release, request):
     released = stored_form(request.getfixturevalue(release).source())
     assert {"Step.retryDelayS", "Share.priorityMax may be absent"} <= released

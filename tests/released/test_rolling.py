@@ -19,6 +19,7 @@ from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
+SETTINGS = [("local", "builtin"), ("require", "grpcio"), ("off", "builtin"), ("off", "grpcio")]
 
 
 def exchange_nodes(cluster, journal):
@@ -37,13 +38,14 @@ def exchange_nodes(cluster, journal):
 
 
 @pytest.mark.parametrize(
-    ("tls", "transport"),
-    in_ci(1, [("local", "builtin"), ("require", "grpcio"), ("off", "builtin"), ("off", "grpcio")]),
+    ("release", "tls", "transport"),
+    in_ci(2, [(release, *settings) for release in ("latest", "fourth") for settings in SETTINGS]),
 )
-def test_nodes_of_1_0_0_are_exchanged_one_after_the_other(fourth, tmp_path, tls, transport):
+def test_a_releases_nodes_are_replaced_one_after_the_other(release, tls, transport, tmp_path, request):
     cluster = Mixed.create(tmp_path / "mixed", nodes=3, tls=tls)
     cluster.set_transport(transport)
-    cluster.source, cluster.old = fourth.source(), {f"node-{node}" for node in cluster.nodes}
+    cluster.source = request.getfixturevalue(release).source()
+    cluster.old = {f"node-{node}" for node in cluster.nodes}
     try:
         cluster.start_node(1)
         until(lambda: cluster.status()[0].said, "it has compiled the source for the others")

@@ -1,8 +1,8 @@
 """A release's cluster is upgraded under load, one process after the other.
 
 The release's own commands create the cluster and everything in it. Each process then gets SIGTERM and is
-started again from today's source, as docs/guides/upgrading.md describes. This file starts from the second
-release. ``tests/hosts/test_upgrades.py`` runs the same test from the others.
+started again from today's source, as docs/guides/upgrading.md describes. This file starts from the latest
+release. ``tests/hosts/test_upgrades.py`` runs the same test in other ways, and from the other releases.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from cluster import keys
 from journal import sync
 from journal.offers import LeaseGrant, Offer, Put
 from journal.types import NodeId
+from journal.util.transports import TRANSPORT_VARIABLE
 from schedulers.job.relays import ARRAY_TASKS_MIN
 from synod.chaos import traffic
 from synod.local import LocalCluster
@@ -40,7 +41,7 @@ from synod.local.state import free_ports
 from synod.machine import turns
 from synod.machine.plan import ROLES
 from tests.journal.security.load import Load
-from tests.released.conftest import HERE, READY_S, SECOND, shared
+from tests.released.conftest import HERE, LATEST, READY_S, shared
 from tests.released.make import Release
 from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
@@ -61,11 +62,12 @@ class Case:
     """The release has no TLS, users, secrets, queues, schedules or balancers."""
     by_machine: bool = False
     """Three servers that are also workers. Otherwise the cluster is upgraded by hand."""
+    transport: str = "builtin"
 
 
 @pytest.fixture
 def case() -> Case:
-    return Case(SECOND)
+    return Case(LATEST)
 
 
 class Site(Mixed):
@@ -298,6 +300,11 @@ def ticking(old: Release, ticks: Path) -> Iterator[Callable[[], list[int]]]:
     assert minutes == list(range(minutes[0], minutes[-1] + 1)), "each minute has one run"
 
 
+def names_kept_setting(site: Site) -> bool:
+    status = synod_alone("status", "--dir", str(site.folder))
+    return bool(re.search(r"unsafe setting of agent .*: it ignores images", status.out + status.err))
+
+
 def test_the_guide_has_the_order_of_machines() -> None:
     guide = (HERE.parents[1] / "docs/guides/upgrading.md").read_text().partition("## Upgrade by hand")[2]
     steps = re.findall(r"^\d\. \*\*(\w+?)s?\b", guide.partition("\n## ")[0], re.MULTILINE)
@@ -313,6 +320,8 @@ def test_a_cluster_is_upgraded_under_load(
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
+    monkeypatch.setenv(TRANSPORT_VARIABLE, case.transport)
+    monkeypatch.delenv("SYNOD_IGNORE_IMAGES")  # the agents must keep that setting by themselves
     old = Release(shared(case.release, tmp_path_factory).source().resolve(), tmp_path / "cluster")
     with ExitStack() as stack:
         site, tenant, routes = start_site(case, old, stack)
@@ -345,6 +354,7 @@ def test_a_cluster_is_upgraded_under_load(
             until(lambda: any(run >= done_at["scheduler"] for run in runs()))
         if not case.is_bare:
             assert tenant.sent and tenant.receive_all() == tenant.sent
+        until(lambda: names_kept_setting(site), "synod status names the agents that still ignore images")
         assert synod_alone("verify", str(tmp_path / "before.synod")).code == 0
         if case.is_bare:  # it cannot read today's cluster.json
             listing = old.python("-m", "synod", "ps", "--endpoints", ",".join(site.endpoints))
