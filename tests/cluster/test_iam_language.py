@@ -63,7 +63,8 @@ def test_what_is_contained_allows_nothing_more():
         if not excess.__wrapped__(role, *holders):
             contained += 1
             for need in (it for it in NEEDS if judge(role, it) is Verdict.ALLOWED):
-                assert any(judge(it, need) is Verdict.ALLOWED for it in holders), (role, holders, need)
+                is_held = any(judge(it, need) is Verdict.ALLOWED for it in holders)
+                assert is_held, f"{need} is allowed by {role}, but by none of {holders}"
     assert contained > 300
 
 
