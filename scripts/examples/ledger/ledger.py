@@ -92,9 +92,8 @@ class Ledger:
                 if change.value is not None:
                     transaction.put(KEYS.pack(("rank", int(change.value), account)), b"")
 
-        await recipes.consume(
-            self.journal, RANKING, update, prefixes=[KEYS.pack(("balance",))], previous=True
-        )
+        balances, start = KEYS.pack(("balance",)), await self._before_first_account()
+        await recipes.consume(self.journal, RANKING, update, prefixes=[balances], previous=True, after=start)
 
     async def send_notifications(self, send: Callable[[UUID], Awaitable[None]]) -> None:
         """Empty the outbox, until cancelled. After a failure, ``send`` may get a transfer again."""
@@ -105,6 +104,15 @@ class Ledger:
                     taken.results.append(Put(KEYS.pack(("notified", transfer)), b"%d" % taken.attempts))
             except OSError, Unavailable, OfferUnknown, recipes.LeaseLost:
                 await asyncio.sleep(RETRY_S)
+
+    async def _before_first_account(self) -> int:
+        """Return the revision at which a new view starts. Older history may be compacted."""
+        while True:
+            with suppress(Unavailable):
+                now = await self.journal.revision()
+                balances = await self.journal.scan(*KEYS.range(("balance",)))
+                return min([now, *(record.create - 1 for _, record in balances.items)])
+            await asyncio.sleep(RETRY_S)
 
     async def _transact[T](self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Commit a transaction exactly once, however long the journal is unavailable."""

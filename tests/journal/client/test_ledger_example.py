@@ -114,3 +114,10 @@ def test_ledger_is_exact_although_leaders_and_workers_are_killed(cluster, capsys
     asyncio.run(main())
     asyncio.run(example.main(",".join(cluster.endpoints)))
     assert "ranking: [(" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_ledger_runs_on_a_compacted_journal(processes, capsys):
+    asyncio.run(example.main(",".join(processes.endpoints)))
+    ranking = capsys.readouterr().out.partition("ranking:")[2]
+    assert all(repr(account) in ranking for account in ACCOUNTS)
