@@ -363,3 +363,5 @@ def test_a_cluster_is_upgraded_under_load(
         assert "web" in listing, "the release's commands work with today's cluster"
         for name in site.running():
             assert "Traceback" not in site.log(name).read_text(), name
+        transports = re.findall(r"'rpc\.listening'.* transport='(\w+)'", site.log("node-1").read_text())
+        assert set(transports) == {case.transport}
