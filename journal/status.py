@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import field
@@ -140,6 +139,9 @@ DISK_FREE_BYTES_MIN = 512 * 1024 * 1024
 WRITE_SLOW_S = 1.0
 """A disk write that takes longer than this raises an alarm, because it may soon cause an election."""
 
+WRITE_STALLED_S = 3.0
+"""A node whose disk write has taken this long counts as stalled."""
+
 WRITE_STUCK_S = 30.0
 """A disk write that takes this long is considered hung; the process should be restarted elsewhere."""
 
@@ -196,7 +198,10 @@ class Alarm(NamedTuple):
     """A condition that needs an operator's attention."""
 
     name: str
+    """One of ``ALARMS``. Programs decide by this, never by the text."""
     text: str
+    is_about_peer: bool = False
+    """True if it is about another member, as when a leader reports a voter's full disk."""
 
 
 ALARMS = (
@@ -215,8 +220,6 @@ ALARMS = (
     "identity_ends",
 )
 """All alarm names, the most severe first."""
-_CANNOT_COMMIT = "cannot commit"
-_HUNG_S = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -283,6 +286,10 @@ class NodeStatus:
     """The unsafe settings of this node, and of the processes that send it heartbeats."""
     reports_unsafe: bool = False
     """False from a node of 1.1.0 or earlier."""
+    alarms: tuple[Alarm, ...] = ()
+    """What ``health`` says, by name."""
+    is_stalled: bool = False
+    """True if the node cannot store or commit. If so, restart no other node."""
 
 
 def alarms_of(
@@ -298,6 +305,7 @@ def alarms_of(
     write_s: float,
     snapshot: str = "",
     disk_full: str = "",
+    is_peer_full: bool = False,
     damaged: str = "",
     identity: str = "",
     unbounded: str = "",
@@ -327,12 +335,12 @@ def alarms_of(
         alarms.append(Alarm("refused", f"the leader refuses it, so it has no vote: {refused}"))
     elif stalled_s:
         alarms.append(
-            Alarm("cannot_commit", f"{_CANNOT_COMMIT}: no majority has stored an entry for {stalled_s:.0f} s")
+            Alarm("cannot_commit", f"cannot commit: no majority has stored an entry for {stalled_s:.0f} s")
         )
     elif lag > lag_max or snapshot:
         alarms.append(Alarm("catching_up", f"catching up: {snapshot or f'{lag} slots behind'}"))
     if disk_full:
-        alarms.append(Alarm("disk_full", disk_full))
+        alarms.append(Alarm("disk_full", disk_full, is_peer_full))
     if damaged:
         alarms.append(Alarm("damaged", damaged))
     if disk_free_bytes is not None and disk_free_bytes < disk_free_bytes_min:
@@ -354,10 +362,9 @@ def health_of(alarms: tuple[Alarm, ...]) -> str:
     return "; ".join(alarm.text for alarm in alarms) or "ok"
 
 
-def is_stalled(health: str) -> bool:
-    """Return whether ``health`` shows a node that cannot store or commit. If so, restart no other node."""
-    write = re.search(r"a write has been under way for (\d+) s", health)  # 1.0.0 uses the same wording
-    return _CANNOT_COMMIT in health or (write is not None and int(write[1]) >= _HUNG_S)
+def is_stalled(alarms: tuple[Alarm, ...], write_s: float) -> bool:
+    """Return ``NodeStatus.is_stalled``. ``write_s``: the age of the disk write in progress."""
+    return write_s >= WRITE_STALLED_S or any(alarm.name == "cannot_commit" for alarm in alarms)
 
 
 _NOT_READY_ALARMS = ("stopping", "disowned", "removed", "no_leader", "refused")

@@ -109,6 +109,7 @@ class Presence:
         self._troubles: dict[str, tuple[str, bool]] = {}
         """By source: the reason, and whether processes can still start."""
         self._warnings: dict[str, str] = {}
+        self._lacks_room: dict[str, bool] = {}
         self._trouble_changed, self._writing_alive = trio.Event(), trio.Lock()
         self._fillers: tuple[str, ...] | None = None
         """To add to ``ContainerInstance.filled_by``. None: the disks have room, so that is to be empty."""
@@ -140,12 +141,15 @@ class Presence:
             self._alive = alive
             self._trouble_changed.set()
 
-    def set_warning(self, why: str, *, source: str) -> None:
-        """As ``set_trouble``, but tasks are still placed here."""
-        self._warnings[source] = why
+    def set_warning(self, why: str, *, source: str, lacks_room: bool = False) -> None:
+        """As ``set_trouble``, but tasks are still placed here. ``lacks_room`` raises the disk's alarm."""
+        self._warnings[source], self._lacks_room[source] = why, lacks_room
         warning = "; ".join(filter(None, map(self._warnings.get, sorted(self._warnings))))
-        if warning != self._alive.warning:
-            self._alive = replace(self._alive, warning=warning)
+        alive = replace(
+            self._alive, warning=warning, lacks_room=any(self._lacks_room.values()) if warning else None
+        )
+        if alive != self._alive:
+            self._alive = alive
             self._trouble_changed.set()
 
     def set_refused_services(self, services: tuple[str, ...]) -> None:

@@ -32,7 +32,7 @@ from typing import NamedTuple
 from agent.decide.model import LocalTask
 from cluster.records import StopCode, TaskStatus
 from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE, is_eviction
-from cluster.records.instances import LOW_DISK, workload_name
+from cluster.records.instances import workload_name
 from cluster.records.tasks import SERVICE_GROUP
 from journal.storage.sizing import free_bytes_needed
 from journal.util.lazy import dataclass
@@ -490,4 +490,4 @@ def trouble(gauge: Gauge, path: str) -> str:
 
 
 def warning(gauge: Gauge, path: str) -> str:
-    return f"{LOW_DISK} {path} has less than {gauge.resource.shown(gauge.lines.low)} free"
+    return f"the disk of {path} has less than {gauge.resource.shown(gauge.lines.low)} free"

@@ -175,11 +175,11 @@ class Disk(Feature):
         for path, _, gauge in self._watches:
             with suppress(OSError):
                 gauge.observe(trio.current_time(), *ballast.room(path, gauge))
-        low = (disk.warning(gauge, path) for path, _, gauge in self._watches if gauge.free < gauge.lines.low)
+        low = [disk.warning(gauge, path) for path, _, gauge in self._watches if gauge.free < gauge.lines.low]
         if not any(gauge.is_short for *_, gauge in self._watches):
             self._fillers.left.clear()
         left = [f"a task has left {disk.printable(path)}" for path in self._fillers.largest_left()]
-        self._agent.presence.set_warning("; ".join([*low, *left]), source="disk")
+        self._agent.presence.set_warning("; ".join([*low, *left]), source="disk", lacks_room=bool(low))
         self._agent.presence.set_refused_services(disk.refused_services(gauge for *_, gauge in self._watches))
         trouble = "; ".join(disk.trouble(gauge, path) for path, _, gauge in self._watches if gauge.is_short)
         if trouble != self._trouble:

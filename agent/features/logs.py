@@ -86,7 +86,7 @@ class Logs(Feature):
 
     async def _warn_if_full(self) -> None:
         warning = await trio.to_thread.run_sync(self._keeper.warning)
-        self.context.agent.presence.set_warning(warning, source="logs")
+        self.context.agent.presence.set_warning(warning, source="logs", lacks_room=bool(warning))
 
     async def _forget_jobs(self) -> None:
         """A job that has run has a status, which is much smaller than the job."""

@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from agent.logs.eviction import Holding, to_drop
 from agent.logs.room import GRACE_BYTES, Allowance, StoreFull, spare_bytes
 from agent.logs.store import PUSHED, Key, Store, Stream
-from cluster.records.instances import LOGS_FULL
 from cluster.records.logs import GroupRules
 from journal.util.lazy import dataclass
 from journal.util.text import counted
@@ -94,7 +93,8 @@ class Retention:
             sizes[stream.about.group] += stream.size
         group = max(sizes, key=sizes.__getitem__, default="")
         return (
-            f"{LOGS_FULL}, at which {f'group {group} loses its oldest lines' if group else 'lines are lost'}:"
+            f"its logs are near what its disk allows, at which"
+            f" {f'group {group} loses its oldest lines' if group else 'lines are lost'}:"
             " shorten a retention, delete a group, or add disk space"
         )
 

@@ -20,10 +20,6 @@ MACHINE_NAME_ATTRIBUTE = "machine"
 """The name of an instance's machine, as `synod machine list` shows it."""
 GRACE_S_DEFAULT = 60.0
 """How long an agent may be away before its tasks are lost."""
-LOW_DISK = "the disk of"
-"""Begins an agent's warning about free space."""
-LOGS_FULL = "its logs are near what its disk allows"
-"""Begins an agent's warning that lines are dropped within their retention, or soon will be."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -232,6 +228,8 @@ class Alive(Record):
     """Its only trouble is a nearly full disk, so it still takes services whose pinned volumes are there."""
     warning: str = ""
     """What its operator should repair, though tasks are still placed there."""
+    lacks_room: bool | None = None
+    """Whether ``warning`` is about a nearly full disk, or logs near their limit. None without a warning."""
     refused_services: tuple[str, ...] = ()
     """As ``workload_name`` names them. Their tasks have filled its disk, and would fail to start."""
 

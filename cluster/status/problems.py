@@ -9,7 +9,7 @@ from math import inf
 from typing import NamedTuple
 
 from cluster.records import Deployment, InstanceStatus, LastStatus, RolloutState, ServiceStatus
-from cluster.records.instances import GRACE_S_DEFAULT, LOGS_FULL, LOW_DISK
+from cluster.records.instances import GRACE_S_DEFAULT
 from cluster.records.jobs import JobState
 from cluster.records.schedules import RunState
 from cluster.records.services import UNABLE
@@ -170,7 +170,8 @@ def _of_machine(view: InstanceView) -> Iterator[Problem]:
         return
     alive = view.alive.record
     yield Problem(subject, alive.trouble and f"{name} is not ready: {alive.trouble}", GRACE_S_DEFAULT)
-    lacks_room = LOW_DISK in alive.warning or LOGS_FULL in alive.warning
+    # Upgrade from 1.1.0: its agents send only text.
+    lacks_room = "the disk of" in alive.warning if alive.lacks_room is None else alive.lacks_room
     yield Problem(f"{subject}/disk", f"{name}: {alive.warning}" if lacks_room else "", BROKEN_S)
 
 
@@ -212,13 +213,15 @@ def of_journal(statuses: Collection[NodeStatus]) -> Iterator[Problem]:
     leaders = (status for status in statuses if status.leader == status.node)
     if (leader := max(leaders, key=lambda status: status.chosen, default=None)) is None:
         return
-    health = {status.node: status.health for status in statuses}
+    alarms = {
+        status.node: {alarm.name for alarm in status.alarms if not alarm.is_about_peer} for status in statuses
+    }
     voters = {member.node: member.endpoint for member in leader.members if member.voter}
     following = {
         peer.node
         for peer in leader.peers
         if peer.connected and peer.heard_ago_s is not None and peer.heard_ago_s < PEER_SILENT_S
-        if peer.lag <= READY_LAG_SLOTS_MAX and "slow disk" not in health.get(peer.node, "")
+        if peer.lag <= READY_LAG_SLOTS_MAX and "disk_slow" not in alarms.get(peer.node, ())
     }
     failed = sorted(voters.keys() - following - {leader.node})
     # A single node is a choice. Two are what is left when the dead one of three has been removed.
@@ -228,6 +231,6 @@ def of_journal(statuses: Collection[NodeStatus]) -> Iterator[Problem]:
     text = f"the journal would not survive another failure: {why}"
     yield Problem(f"{OF_JOURNAL}quorum", text if is_at_risk else "", BROKEN_S)
     for node, endpoint in ((member.node, member.endpoint) for member in leader.members):
-        is_low = any(words in health.get(node, "") for words in ("disk full", "disk nearly full"))
+        is_low = not {"disk_full", "disk_nearly_full"}.isdisjoint(alarms.get(node, ()))
         text = f"the disk of node {node} at {endpoint} is nearly full" if is_low else ""
-        yield Problem(f"{OF_JOURNAL}{node}/disk", text if node in health else None, BROKEN_S)
+        yield Problem(f"{OF_JOURNAL}{node}/disk", text if node in alarms else None, BROKEN_S)

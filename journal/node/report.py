@@ -8,7 +8,16 @@ from journal.node.membership.connectivity import diagnose_connectivity
 from journal.node.parts import Parts
 from journal.paxos.membership import Membership
 from journal.security.lifetime import Lifetime
-from journal.status import Alarm, LinkStatus, NodeMember, NodeStatus, PeerStatus, alarms_of, health_of
+from journal.status import (
+    Alarm,
+    LinkStatus,
+    NodeMember,
+    NodeStatus,
+    PeerStatus,
+    alarms_of,
+    health_of,
+    is_stalled,
+)
 from journal.types import NodeId, Slot
 
 RESTS = "disk full: no entries are stored here until there is room, so fault tolerance is reduced"
@@ -49,6 +58,7 @@ class Report:
             leaderless = f"no leader{joining}{unreached and f'; {unreached}'}"
         elif (to_leader := self._links().get(core.leader)) is not None and to_leader.is_refused:
             refused = to_leader.why
+        disk_full, is_peer_full = self._disk_full()
         return alarms_of(
             stopping=stopping,
             disowned=self._parts.identities.disowned,
@@ -58,7 +68,8 @@ class Report:
             lag_max=self._config.limits.window_slots_max,
             snapshot="" if self._parts.catch_up.is_paused else self._parts.catch_up.described,
             disk_free_bytes=self._parts.disk_space.free_bytes,
-            disk_full=self._disk_full_text(),
+            disk_full=disk_full,
+            is_peer_full=is_peer_full,
             damaged=self._damage_text(),
             disk_free_bytes_min=self._config.disk_free_bytes_min,
             write_s=self._parts.writer.under_way_s,
@@ -73,22 +84,27 @@ class Report:
         now = self._parts.env.clock.wall_ms() / 1000
         return life.alarm(f"node/{self._config.node}", now) if life is not None else ""
 
-    def _disk_full_text(self) -> str:
+    def _disk_full(self) -> tuple[str, bool]:
+        """Return the text of the alarm, if any, and whether the full disk is another member's."""
         disk_space, now = self._parts.disk_space, self._parts.env.clock.now()
         full = disk_space.full(now)
         if self._parts.core.disk_state.rests:
-            return RESTS
+            return RESTS, False
         if full is None:
             nodes = ", ".join(
                 map(str, sorted(self._parts.core.membership.voter_ids & {*disk_space.plan(now).excused}))
             )
-            return nodes and f"disk of node {nodes} full: the others go on, but fault tolerance is reduced"
+            return (
+                nodes and f"disk of node {nodes} full: the others go on, but fault tolerance is reduced",
+                True,
+            )
         if disk_space.resting.is_excused(now):
-            return "disk full: fault tolerance is reduced"
+            return "disk full: fault tolerance is reduced", False
         advice = "" if self._parts.history.retention.disk_percent else " (`synod compact` frees the history)"
-        if full.node == self._config.node and not self._parts.leader_state.leads:
-            return f"disk full: the leader refuses offers that add data{advice}"
-        return f"disk of node {full.node} full: offers that add data are refused{advice}"
+        is_peer = full.node != self._config.node
+        if not is_peer and not self._parts.leader_state.leads:
+            return f"disk full: the leader refuses offers that add data{advice}", False
+        return f"disk of node {full.node} full: offers that add data are refused{advice}", is_peer
 
     def _damage_text(self) -> str:
         core, repair = self._parts.core, self._parts.care.repair
@@ -121,6 +137,7 @@ class Report:
         core, space = self._parts.core, self._parts.space
         disowned = self._parts.identities.disowned
         node, certificate = self._config.node, self._certificate()
+        alarms = self.alarms(stopping=stopping)
         return NodeStatus(
             node=node,
             cluster=self._config.cluster,
@@ -141,7 +158,9 @@ class Report:
             leases=len(space.leases),
             uptime_s=self._parts.env.clock.now() - self._started,
             members=members_of(core.membership),
-            health=health_of(self.alarms(stopping=stopping)),
+            health=health_of(alarms),
+            alarms=alarms,
+            is_stalled=is_stalled(alarms, self._parts.writer.under_way_s),
             peers=self._peers(),
             disk_free_bytes=self._parts.disk_space.free_bytes,
             http_port=self._config.http_port,

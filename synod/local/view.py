@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
-from journal.status import NodeStatus, is_stalled
+from journal.status import NodeStatus
 from journal.util.lazy import dataclass
 from synod.local.processes import ProcessRef
 from synod.local.state import NodePlan
@@ -53,6 +53,7 @@ class NodeView:
         if self.said:
             said = asdict(self.said) | {"number": self.said.node}
             said["members"] = [member._asdict() for member in self.said.members]
+            said["alarms"] = [alarm.name for alarm in self.said.alarms]
             said["retention"] = self.said.retention and self.said.retention._asdict()
             said["processes"] = [heartbeat._asdict() for heartbeat in self.said.processes]
             del said["followed_by_older_clients"], said["unsafe"], said["reports_unsafe"]  # for the warnings
@@ -116,7 +117,7 @@ def what_is_missing(views: Sequence[NodeView]) -> str:
     for view in running:
         if view.said and view.said.lag > READY_LAG_SLOTS_MAX:
             return f"node {view.node} is {view.said.lag} slots behind"
-        if view.said and is_stalled(view.said.health):
+        if view.said and view.said.is_stalled:
             return f"node {view.node} reports: {view.said.health}"
         for peer in view.said.peers if view.said else ():
             if peer.node in leaders and not peer.connected:

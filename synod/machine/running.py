@@ -14,7 +14,7 @@ from journal.offers import Delete, Offer, Put
 from journal.once import statuses
 from journal.security.access import find_access
 from journal.security.credentials import TRUSTED, Credentials
-from journal.status import READY_LAG_SLOTS_MAX, NodeMember, is_stalled
+from journal.status import READY_LAG_SLOTS_MAX, NodeMember
 from synod.local.api import health
 from synod.local.processes import poll
 from synod.machine import encryption, enrol, host, roster, turns
@@ -169,7 +169,7 @@ def _unwell_voters(folder: MachineFolder, machine: Machine) -> list[str]:
         if isinstance(status, str)
         or not status.leader
         or status.lag > READY_LAG_SLOTS_MAX
-        or is_stalled(status.health)
+        or status.is_stalled
     ]
 
 

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 from journal.model.heartbeats import Heartbeat, UnsafeSetting
 from journal.model.retention import Retention
 from journal.rpc.pb import journal_pb2 as pb
-from journal.status import NodeMember, NodeStatus, PeerStatus
+from journal.status import Alarm, NodeMember, NodeStatus, PeerStatus, is_stalled
 from journal.types import NodeId, Revision, Slot
 lazy from journal.versions import Record
 
 
 def status_of(reply: pb.NodeStatus) -> NodeStatus:
+    alarms, stalled = _alarms(reply)
     return NodeStatus(
         node=NodeId(reply.node),
         cluster=reply.cluster,
@@ -34,6 +36,8 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         uptime_s=reply.uptime_s,
         members=members_of(reply.members),
         health=reply.health,
+        alarms=alarms,
+        is_stalled=stalled,
         pid=reply.pid,
         peers=tuple(_peer(peer) for peer in reply.peers),
         disk_free_bytes=reply.disk_free_bytes if reply.HasField("disk_free_bytes") else None,
@@ -56,6 +60,25 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         reports_unsafe=reply.reports_unsafe,
         unsafe=tuple(UnsafeSetting(each.program, each.name, each.text) for each in reply.unsafe),
     )
+
+
+def _alarms(reply: pb.NodeStatus) -> tuple[tuple[Alarm, ...], bool]:
+    """Return a node's alarms, and whether it is stalled."""
+    if reply.alarms or reply.health == "ok":
+        return tuple(
+            Alarm(alarm.name, alarm.text, alarm.is_about_peer) for alarm in reply.alarms
+        ), reply.is_stalled
+    # Upgrade from 1.1.0: its nodes send only text. These are the alarms on which a decision depends.
+    wordings = {
+        "cannot_commit": "cannot commit",
+        "disk_full": "disk full",
+        "disk_nearly_full": "disk nearly full",
+        "disk_slow": "slow disk",
+    }
+    texts = reply.health.split("; ")
+    alarms = tuple(Alarm(name, text) for text in texts for name, words in wordings.items() if words in text)
+    write = re.search(r"a write has been under way for (\d+) s", reply.health)
+    return alarms, is_stalled(alarms, int(write[1]) if write else 0)
 
 
 def _retention(message: pb.Retention) -> Retention:

@@ -10,7 +10,6 @@ from journal.rpc.errors import Status
 from journal.rpc.etcd.backend import Backend
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.policy import Caller
-from journal.status import is_stalled
 
 VERSION: Final = "3.5.30"
 """The etcd version to report. kubeadm requires 3.5.24; kube-apiserver asks for progress from 3.5.13 on."""
@@ -46,7 +45,7 @@ class Members:
             raftIndex=status.chosen,
             raftTerm=self._node.ballot.round,
             raftAppliedIndex=status.applied,
-            errors=filter(None, [status.health if is_stalled(status.health) else self._node.not_ready()]),
+            errors=filter(None, [status.health if status.is_stalled else self._node.not_ready()]),
             isLearner=any(member.node == status.node and not member.voter for member in status.members),
         )
         self._backend.sign(response.header, status.revision)

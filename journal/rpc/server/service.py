@@ -315,6 +315,8 @@ class Service:
             uptime_s=status.uptime_s,
             members=[pb.MemberStatus(**member._asdict()) for member in status.members],
             health=status.health,
+            alarms=[pb.NodeAlarm(**alarm._asdict()) for alarm in status.alarms],
+            is_stalled=status.is_stalled,
             pid=os.getpid(),
             peers=[
                 pb.PeerStatus(**{name: getattr(peer, name) for name in _PEER_FIELDS}) for peer in status.peers

@@ -241,10 +241,11 @@ async def test_warnings_and_the_tunnel_reach_the_journal(tmp_path: Path, autojum
         for link_mtu, warning in ((1500, "a; b"), (1400, "b")):
             presence.set_tunnel(Tunnel(link_mtu=link_mtu))
             presence.set_warning("b", source="second")
-            presence.set_warning("a" if link_mtu == 1500 else "", source="first")
+            presence.set_warning("a" if link_mtu == 1500 else "", source="first", lacks_room=link_mtu == 1500)
             await trio.sleep(10)
             [view] = (await here.now()).instances(CLUSTER)
             assert view.alive is not None and view.alive.record.warning == warning
+            assert view.alive.record.lacks_room is (link_mtu == 1500)
             assert view.record.tunnel == Tunnel(link_mtu=link_mtu) and not presence.not_ready()
 
 

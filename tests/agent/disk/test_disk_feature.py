@@ -133,6 +133,7 @@ async def test_a_writer_in_its_real_directory_leaves_the_machine_ready_for_all_b
     assert f"it wrote to {big}" in machine.evicted["hog"] and big.exists()
     machine.agent.presence.set_trouble.assert_not_called()
     assert "has less than" in machine.agent.presence.set_warning.call_args.args[0]
+    assert machine.agent.presence.set_warning.call_args.kwargs["lacks_room"]
     machine.agent.presence.set_refused_services.assert_called_with(("/service:web f:1",))
     retry = replace(hog, id="retry")
     other = replace(hog, id="other", task=replace(hog.task, team="other"))

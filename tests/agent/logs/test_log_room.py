@@ -17,9 +17,7 @@ from agent.logs.room import GRACE_BYTES, Allowance, StoreFull
 from agent.logs.store import DROPPED, About, Store
 from agent.options import AgentOptions
 from agent.runtimes import store_limits
-from cluster.records.instances import LOGS_FULL, Alive
 from cluster.records.logs import DAY_MS, GroupRules
-from cluster.status.problems import _of_machine
 from tests.agent.logs.test_log_moved import KEPT, packed
 
 DEFAULTS = store_limits(AgentOptions(endpoints=(), folder=Path()))
@@ -80,18 +78,16 @@ def test_on_a_full_disk_pushes_are_refused_and_a_tasks_loss_is_announced(tmp_pat
     for _ in range(40):
         limits.make_room(key := write(store, "t", rng.randbytes(4000)))
         assert store.size <= 100_000
-    assert limits.warning().startswith(f"{LOGS_FULL}, at which group g loses")
+    assert limits.warning().startswith("its logs are near what its disk allows, at which group g loses")
     assert DROPPED in store.read(key, Wanted()).lines[0].data.decode()
     assert [line.data for line in parts.read("a-1", Wanted()).lines] == sent
 
 
 async def test_an_agent_reports_its_setting_and_its_warning_raises_the_alarm(tmp_path, monkeypatch):
-    monkeypatch.setattr(Retention, "warning", lambda _: LOGS_FULL)
+    monkeypatch.setattr(Retention, "warning", lambda _: "no room")
     options = AgentOptions(endpoints=(), folder=tmp_path, keep_logs_days=7)
     context = Mock(options=options, engine=None, nursery=AsyncMock(), **{"folder.path": tmp_path})
     context.watched.unsafe = []
     await (await Logs.open(context))._warn_if_full()
     assert "after 7 days" in context.watched.unsafe[0]
-    [warning] = context.agent.presence.set_warning.call_args.args
-    view = Mock(id="i", cluster="c", **{"alive.record": Alive(incarnation="1", warning=warning)})
-    assert any(LOGS_FULL in str(problem) for problem in _of_machine(view))
+    context.agent.presence.set_warning.assert_called_with("no room", source="logs", lacks_room=True)

@@ -39,7 +39,7 @@ async def test_a_lost_node_of_three_raises_an_alarm_until_it_is_back(tmp_path, a
 def test_the_quorum_is_at_risk_if_several_voters_have_none_to_spare(voters, alive, is_raised):
     members = [Mock(node=node, voter=True) for node in range(voters)]
     peers = [Mock(node=node, connected=node < alive, heard_ago_s=0, lag=0) for node in range(1, voters)]
-    leader = Mock(node=0, leader=0, members=members, peers=peers, health="disk nearly full: 1 MiB free")
+    leader = Mock(node=0, leader=0, members=members, peers=peers, alarms=[Alarm("disk_nearly_full", "")])
     quorum, disk, *unknown = problems.of_journal([leader])
     assert bool(quorum.text) == is_raised and disk.text and all(problem.text is None for problem in unknown)
 

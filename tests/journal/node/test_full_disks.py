@@ -154,10 +154,11 @@ async def test_cluster_continues_without_a_full_node_which_catches_up_later(
         set_free_bytes(storage, RESERVE - 1)
         await cluster.until(lambda: f"node {number} full: the others go on" in leader.status().health)
         await trio.sleep(5)
-        assert dict(node.alarms())["disk_full"] == "disk full: fault tolerance is reduced"
+        assert ("disk_full", "disk full: fault tolerance is reduced", False) in node.status().alarms
+        assert [(alarm.name, alarm.is_about_peer) for alarm in leader.alarms()] == [("disk_full", True)]
         await write(leader, 30, 8_000)
         assert node.parts.core.rests and (storage.free_bytes() or 0) > RESERVE / 4
-        assert "disk full" in node.not_ready() and "catching_up" not in dict(node.alarms())
+        assert "disk full" in node.not_ready() and all(alarm.name != "catching_up" for alarm in node.alarms())
         if by_snapshot:
             leader.compact(leader.space.revision, lambda _result: None)
             await cluster.until(lambda: leader.space.slots.first > node.space.applied + 1)
@@ -322,7 +323,7 @@ async def test_node_full_of_since_deleted_data_recovers_by_snapshot(autojump_clo
         assert not node.counters.snapshot_received_bytes, "it would not fit"
         await submit(leader, Offer((DeleteRange(b"bulk ", b"bulk!"),)))
         leader.compact(leader.space.revision, lambda _result: None)
-        await cluster.until(lambda: "disk_full" not in dict(node.alarms()))
+        await cluster.until(lambda: all(alarm.name != "disk_full" for alarm in node.alarms()))
         await cluster.converge()
         assert not cluster.failures
 

@@ -136,7 +136,7 @@ async def test_node_refused_by_a_leader_that_still_sends_to_it_raises_an_alarm(
         await cluster.until(lambda: node.status().health == "ok")
         link = LinkStatus(connected=False, heard_ago_s=0, round_trip_s=None, why="revoked", is_refused=True)
         monkeypatch.setattr(node._report, "_links", lambda: {leader.config.node: link})
-        assert node.alarms() == (("refused", "the leader refuses it, so it has no vote: revoked"),)
+        assert node.alarms() == (("refused", "the leader refuses it, so it has no vote: revoked", False),)
 
 
 async def test_pending_peer_handshakes_fail_when_the_node_stops(autojump_clock: MockClock) -> None:

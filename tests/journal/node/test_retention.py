@@ -168,7 +168,8 @@ async def test_malformed_retention_record_keeps_all_history_and_raises_an_alarm(
         await submit(leader, Offer((Put(KEY, b"3 days"),)), put("a"), put("b"))
         await trio.sleep(5)
         assert leader.space.compacted == 0
-        assert "synod/retention is malformed" in dict(leader.alarms())["history_unbounded"]
+        [alarm] = leader.alarms()
+        assert alarm.name == "history_unbounded" and "synod/retention is malformed" in alarm.text
 
 
 @pytest.mark.parametrize("rule", ["r", "bus/r"])

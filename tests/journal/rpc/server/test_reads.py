@@ -35,6 +35,7 @@ from journal.rpc.pb import admin_pb2
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.service import _TURNS_BETWEEN_PARTS, Service
+from journal.status import Alarm
 from journal.types import NodeId, Revision, Slot
 from journal.versions import Record
 from tests.journal.rpc.harness import Served, batch, builtin_in_ci, guest, served, served_fake
@@ -706,6 +707,15 @@ async def test_status_call_returns_what_the_node_reports_in_process() -> None:
             reply = await here.call(method, pb.StatusRequest())
             assert reply.leader_endpoint == "127.0.0.1:1"
             assert reply.pid > 0
+
+
+@guest
+async def test_status_call_names_the_alarms(monkeypatch: pytest.MonkeyPatch) -> None:
+    alarms = (Alarm("cannot_commit", "reworded"), Alarm("disk_full", "too", is_about_peer=True))
+    monkeypatch.setattr("journal.node.report.alarms_of", lambda **_facts: alarms)
+    async with served() as here:
+        status = await here.connection.status()
+        assert (status.alarms, status.health, status.is_stalled) == (alarms, "reworded; too", True)
 
 
 @guest
