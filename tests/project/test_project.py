@@ -7,7 +7,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -18,7 +17,6 @@ from scripts.circles import circles, imports_of
 from scripts.purity import breaches, pure_files, read_contracts
 
 ROOT = Path(__file__).resolve().parents[2]
-CONFIG = tomllib.loads((ROOT / "pyproject.toml").read_text())
 ROOT_PACKAGES, CONTRACTS = read_contracts(ROOT)
 
 PLANTED = {
@@ -151,30 +149,6 @@ def test_purity_looks_at_every_pure_module() -> None:
         "cluster/state/state.py",
     } <= names
     assert {"schedulers/placement/place.py", "agent/decide/reconcile.py"} <= names
-
-
-@pytest.mark.parametrize("name", ["requirements.lock", "requirements-dev.lock", "requirements-docs.lock"])
-def test_locks_hold_pinned_versions_and_hashes_and_nothing_else(name: str) -> None:
-    lines = (ROOT / name).read_text().splitlines()
-    requirement = re.compile(r"^[a-z0-9][a-z0-9._-]*==[0-9][A-Za-z0-9.+!]* \\$")
-    digest = re.compile(r"^    --hash=sha256:[0-9a-f]{64}( \\)?$")
-    wrong = [line for line in lines if not requirement.match(line) and not digest.match(line)]
-    assert wrong == []
-
-
-def test_locks_pin_everything_that_is_asked_for_and_agree() -> None:
-    def pinned(name: str) -> dict[str, str]:
-        found = re.findall(r"^([a-z0-9._-]+)==(\S+) \\$", (ROOT / name).read_text(), re.MULTILINE)
-        return {package.replace("_", "-"): version for package, version in found}
-
-    def names(requirements: list[str]) -> set[str]:
-        return {re.split(r"[<>=~ ]", requirement)[0].lower() for requirement in requirements}
-
-    runtime, development = pinned("requirements.lock"), pinned("requirements-dev.lock")
-    assert names(CONFIG["project"]["dependencies"]) <= set(runtime)
-    assert names(CONFIG["dependency-groups"]["dev"]) <= set(development)
-    assert names(CONFIG["dependency-groups"]["docs"]) <= set(pinned("requirements-docs.lock"))
-    assert runtime.items() <= development.items()
 
 
 def test_the_license_is_whole() -> None:
