@@ -48,7 +48,7 @@ demo-shared: needs-root $(STAMP) ## A web service, a job, a Mesos framework and 
 
 setup: $(STAMP) ## Add the tools for tests and checks to .venv, pinned and checked by hash (runs by itself)
 
-$(RUNTIME): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/moved.py \
+$(RUNTIME): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py \
   $(COMPILED:=.py) $(COMPILED:=.pxd) journal/rpc/fields.pxi
 	@sh scripts/setup $(VENV) runtime
 	@touch $@

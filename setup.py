@@ -1,11 +1,10 @@
 """Compile the hot loops where there are Cython and a C compiler; otherwise they are interpreted.
 
-Also install the manual, and type stubs for the released import paths. All else is in ``pyproject.toml``.
+Also install the manual. All else is in ``pyproject.toml``.
 """
 
 from hashlib import sha256
 from pathlib import Path
-from runpy import run_path
 
 from setuptools import setup
 from setuptools.command.build_ext import build_ext
@@ -53,7 +52,6 @@ class BuildWithExtras(build_py):
 
     def run(self) -> None:
         super().run()
-        self.add_stubs()
         if not self.editable_mode:
             self.add_manual()
 
@@ -64,20 +62,6 @@ class BuildWithExtras(build_py):
                 target = Path(self.build_lib, "synod", source)
                 target.parent.mkdir(parents=True, exist_ok=True)
                 target.write_bytes(source.read_bytes())
-
-    def add_stubs(self) -> None:
-        """Add a stub for each old path of ``journal/moved.py``, in partial stub packages (PEP 561).
-
-        Type checkers lay ``cluster-stubs`` over ``cluster``, wherever that is, so the source needs no such
-        files. An editable wheel does not include ``build_lib``, so its stubs go straight into it.
-        """
-        root = self.get_finalized_command("install").install_lib if self.editable_mode else self.build_lib
-        for old, new in run_path("journal/moved.py")["NEW_PATHS"].items():
-            package, *inner, module = old.split(".")
-            stubs = Path(root, f"{package}-stubs")
-            stubs.joinpath(*inner).mkdir(parents=True, exist_ok=True)
-            (stubs / "py.typed").write_text("partial\n")
-            stubs.joinpath(*inner, f"{module}.pyi").write_text(f"from {new} import *\n")
 
 
 setup(ext_modules=modules, cmdclass={"build_ext": BuildNoted, "build_py": BuildWithExtras})

@@ -14,7 +14,7 @@ from functools import partial
 
 import trio
 
-from agent.assembly import assemble, registration_of
+from agent.assembly import assemble
 from agent.control.presence import AgentError, Deregistered, Foreign, SubnetTaken
 from agent.control.succession import succeed
 from agent.decide.ignored_images import KEPT, UNSAFE, image_setting
@@ -51,11 +51,9 @@ from journal.collector import calm_the_collector
 from journal.program.clock import FIRST_COMPARISON_S
 from journal.program.logs import get_logger
 from journal.program.process import leaves, unless_signalled
-from journal.program.skeleton import EXIT_FAILED, EXIT_OK, Program, open_program, run_with
+from journal.program.skeleton import Program, open_program, run_with
 from journal.security.access import Access
 from journal.security.identity import Role
-
-__all__ = ["EXIT_FAILED", "EXIT_OK", "AgentOptions", "RuntimeKind", "instance_of", "registration_of", "run"]
 
 DEREGISTERED_EXIT = "SYNOD_DEREGISTERED_EXIT"
 """The variable by which a unit asks for another exit code than 1 where a restart cannot help."""

@@ -46,21 +46,6 @@ if __name__ == "__main__":  # with -I -S, only the standard library is on the pa
     sys.path.append(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 from agent.supervision.isolation import Refused, enter, execute, join_network, network_of, variables_of
-from agent.supervision.output import MARK_BYTES, SPOOL, TIMES, Log, Spool
-from agent.supervision.state import boot_id, start_time, write_json
-
-__all__ = [
-    "MARK_BYTES",
-    "SPOOL",
-    "TIMES",
-    "Log",
-    "Spool",
-    "boot_id",
-    "join_network",
-    "network_of",
-    "start_time",
-    "write_json",
-]
 
 
 def beside(folder: str, argv: list[str]) -> NoReturn:

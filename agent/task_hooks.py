@@ -11,7 +11,6 @@ agent.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
-from functools import cached_property
 from pathlib import Path
 from typing import Protocol
 
@@ -31,7 +30,6 @@ RETRY_S = 1.0
 
 Restrict = Callable[[LocalTask, int], Awaitable[None]]
 """Loads a task's security groups into its namespace, an open file. Raises ``OSError``."""
-OnNetwork = Callable[[LocalTask, str, Path], Awaitable[None]]
 ProvideVolumes = Callable[[LocalTask, Set[str]], Awaitable[LocalTask | str]]
 """Has these of a task's volumes here. Returns the task as it mounts them, or why it must not start."""
 
@@ -224,19 +222,3 @@ STANDALONE = Link(
     cluster_login=None,
 )
 """For a program that uses a runtime without an agent."""
-
-
-class Linked:
-    """A runtime's released attributes. They come from its link, unless a program assigns to them."""
-
-    def __init__(self, link: Link) -> None:
-        self._link = link
-        self.before_start: OnNetwork | None = link.hooks.on_network
-
-    @cached_property
-    def address(self) -> str:
-        return self._link.address()
-
-    @cached_property
-    def restrict(self) -> Restrict | None:
-        return self._link.restriction()

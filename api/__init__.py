@@ -14,5 +14,3 @@ From the bottom up (``.importlinter`` enforces the order):
 
 The process is stateless: any number of them may run, and any may exit at any time.
 """
-
-from journal import moved as _moved  # noqa: F401  # keeps the released import paths

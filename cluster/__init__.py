@@ -32,5 +32,3 @@ For programs:
 
 Nothing here decides where a task goes (``schedulers``) or runs one (``agent``).
 """
-
-from journal import moved as _moved  # noqa: F401  # keeps the released import paths

@@ -168,7 +168,7 @@ def token(cluster_name: str, client_token: str) -> bytes:
 
 
 def queued(cluster_name: str, run: str) -> bytes:
-    """Return the key of a queued run (``run_name``)."""
+    """Return the key of a queued run."""
     return Kind.QUEUE.key(cluster_name, run)
 
 
@@ -216,11 +216,6 @@ def quota(cluster_name: str, team: str) -> bytes:
 
 def charge(cluster_name: str, instance_id: str, task_id: str) -> bytes:
     return Kind.CHARGE.key(cluster_name, instance_id, task_id)
-
-
-def slots_of(cluster_name: str, owner: str) -> bytes:
-    """Return the prefix of the slots of one scheduler."""
-    return Kind.SLOT.key(cluster_name, owner)
 
 
 def slot(cluster_name: str, owner: str, name: str) -> bytes:
@@ -304,14 +299,6 @@ def aliases(cluster_name: str) -> bytes:
 def due_name(due_at: float) -> str:
     """Return the name of the run that is due at a time (seconds): ``20261220T030000Z``."""
     return datetime.fromtimestamp(due_at, UTC).strftime("%Y%m%dT%H%M%SZ")
-
-
-def run_name(priority: int, submitted_at: float, run_id: str) -> str:
-    """Return a name whose order is: the highest priority first, then the oldest (seconds)."""
-    if not 0 <= priority <= PRIORITY_MAX:
-        raise NameInvalid(f"priority {priority} is outside 0 to {PRIORITY_MAX}")
-    micros = min(max(0, round(submitted_at * 1e6)), 10**16 - 1)
-    return f"{PRIORITY_MAX - priority:04d}{micros:016d}-{run_id}"
 
 
 def account_setting(name: str, principal_arn: str = "") -> bytes:

@@ -24,7 +24,6 @@ from journal.types import Revision
 from journal.util.lazy import dataclass
 
 T = TypeVar("T")
-R = TypeVar("R", bound=Record)  # released programs may import it
 S_co = TypeVar("S_co", covariant=True)
 
 Decide = Callable[[S_co], tuple[Offer | None, T] | Awaitable[tuple[Offer | None, T]]]

@@ -25,5 +25,3 @@ The top-level modules hold shared definitions: ``types``, ``errors``, ``limits``
 client (``connection``) depend on; and ``fleet`` (timings that scale with the number of clients).
 ``decoding`` has the hot loops of ``commits``. ``keys`` builds applications' keys from tuples.
 """
-
-from journal import moved as _moved  # noqa: F401  # keeps the released import paths

@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from journal.snapshots.serve import SnapshotPart
     from journal.versions import Record
 
-__all__ = ["AsyncJournal", "AsyncLease", "AsyncReplica", "AsyncTail", "connect"]
-
 
 def _in_this_loop(function: Callable[..., object]) -> Callable[..., None]:
     """Return a thread-safe callable that runs ``function`` in the current loop, unless the loop is closed."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -26,8 +26,6 @@ from journal.types import NodeId, Revision, Slot
 
 if TYPE_CHECKING:
     from journal.security.vault import Vault
-
-T = TypeVar("T")  # released programs may import it
 
 
 class _Call[T]:

@@ -35,8 +35,6 @@ from uuid import UUID
 
 from journal.errors import InvalidRequest
 
-__all__ = ["TupleKeys"]
-
 INT_BYTES_MAX = 255
 NESTING_LEVELS_MAX = 32
 

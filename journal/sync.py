@@ -20,7 +20,7 @@ import inspect
 import threading
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
 from journal.client.client_thread import CLOSE_TIMEOUT_S as CLOSE_TIMEOUT_S
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from journal.commits import Commit
     from journal.snapshots.serve import SnapshotPart
     from journal.versions import Record
-
-T = TypeVar("T")  # released programs may import it
 
 
 class _BlockingPortal(Portal):

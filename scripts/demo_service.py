@@ -21,7 +21,7 @@ from rich.table import Table
 
 from cluster.state import ClusterState
 from journal.client import connect
-from synod.chaos.control import Broken, check_web, shown
+from synod.chaos.invariants import Broken, check_web, shown
 from synod.local import LocalCluster
 from synod.local.aws import client
 from synod.local.processes import ProcessRef

@@ -9,7 +9,7 @@ import trio
 from rich.table import Table
 
 from scripts.demo_service import STABLE_S, TASKS, ServicePart, kill_all
-from synod.chaos.control import shown, steady
+from synod.chaos.invariants import shown, steady
 from synod.chaos.traffic import Load, Outcome, Route, expose, web_command
 from synod.local.balancers import balancer_plan
 from synod.local.state import LocalClusterError, free_ports

@@ -26,7 +26,7 @@ from agent.logs.engine import of_engine
 from agent.logs.lines import Lines, Wanted
 from agent.logs.multiline import Joiner, pattern_of
 from agent.logs.store import STORE, About, Key, Store, Stream, folder_of, load
-from cluster.query.pattern import PatternInvalid
+from cluster.query.automaton import PatternInvalid
 from cluster.records import ContainerDefinition
 from cluster.records.logs import group_of
 from cluster.state import ClusterState, TaskView

@@ -62,7 +62,7 @@ from agent.host.trees import remove
 from agent.process import checkpoints
 from agent.store.blobs import OverQuota, Owner
 from agent.store.manifest import StoreError
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 from cluster.codec import RecordInvalid
 from cluster.records import StopCode, TaskStatus
 from cluster.records.tasks import VANISHED, JobTask

@@ -31,7 +31,7 @@ from agent.docker.api import DockerApi, DockerError
 from agent.docker.bridges import OPTION, gateway_of
 from agent.net.engine import apply, has_other_backend, read_rules
 from agent.net.tables import Table
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 from journal.util.files import exists
 from journal.util.lazy import dataclass
 

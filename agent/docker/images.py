@@ -22,7 +22,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.docker.api import BAD_REQUEST, DockerApi, DockerError, DockerRefused
 from agent.docker.storage import layers_directory
 from agent.repeat import repeat
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 from journal.model.clocks import is_future
 from journal.program.clock import Clock
 from journal.util.lazy import dataclass

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.host.folder import container_folder
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 from journal.util.files import exists
 
 NO_LIVE_RESTORE = "docker-no-live-restore"

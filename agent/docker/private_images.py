@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 
 IMAGES_MAX = 10_000
 """The oldest are forgotten. An engine holds far fewer."""

@@ -30,7 +30,7 @@ from agent.docker.notes import Notes
 from agent.docker.private_images import PrivateImages
 from agent.docker.spec import Image
 from agent.host.task_inputs import login_of
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 from agent.task_hooks import Link
 from cluster.containers.images import is_built
 from cluster.records import ContainerDefinition

@@ -35,11 +35,10 @@ from agent.docker.log_driver import LogDefaults
 from agent.docker.network import JOINED
 from agent.docker.notes import Notes, pull_times
 from agent.docker.pause import Pauses, open_network
-from agent.docker.pulls import IMAGES_PULLED_MAX, Pull, Pulls
+from agent.docker.pulls import Pull, Pulls
 from agent.docker.restarts import Restarts
 from agent.docker.sandbox import Sandboxes
-from agent.docker.starting import EXIT_NOT_STARTED, REFUSALS_MAX, Starter
-from agent.docker.stopping import stop_all
+from agent.docker.starting import Starter
 from agent.host.cgroups import Cgroups
 from agent.host.checks import Checks
 from agent.host.folder import container_folder
@@ -48,16 +47,14 @@ from agent.mesos import fetching
 from agent.net import probes
 from agent.net.namespaces import check_enforceable
 from agent.net.network import TaskNetwork, address_of
-from agent.task_hooks import STANDALONE, Link, Linked
+from agent.task_hooks import STANDALONE, Link
 from cluster.records import HealthCheck, NetworkBinding
-
-__all__ = ["EXIT_NOT_STARTED", "IMAGES_PULLED_MAX", "REFUSALS_MAX", "DockerRuntime", "Pull", "stop_all"]
 
 LOOK_AGAIN_S = 60.0
 """A running container is looked at so often even if no event tells of it."""
 
 
-class DockerRuntime(Linked):
+class DockerRuntime:
     """Runs containers at the engine behind ``api``. ``folder`` is the agent's."""
 
     def __init__(
@@ -88,7 +85,7 @@ class DockerRuntime(Linked):
         self._folder = folder.resolve()
         self._cgroups = cgroups
         self._network = network
-        super().__init__(link)
+        self._link = link
         self.is_over, self.on_trouble = link.is_over, link.on_trouble
         self._on_failed_inspection = link.on_failed_inspection
         self.images = Images(api, self._folder, wall=wall, log=log)
@@ -129,7 +126,7 @@ class DockerRuntime(Linked):
             logs=logs,
             is_confined=is_confined,
             gpus_total=gpus_total,
-            link=replace(link, address=lambda: self.address, is_over=lambda task: self.is_over(task)),
+            link=replace(link, is_over=lambda task: self.is_over(task)),
         )
         self.starter = Starter(
             api=api,
@@ -285,7 +282,7 @@ class DockerRuntime(Linked):
         check = HealthCheck.from_map(told["check"])
         assert check.probe is not None
         own = (*(each.private_ipv4_address for each in known.network_interfaces), *known.addresses)
-        addresses = probes.of_machine(self.address) if told["isOnHost"] else own[:1]
+        addresses = probes.of_machine(self._link.address()) if told["isOnHost"] else own[:1]
         passes = partial(probes.passes, check.probe, addresses, told["port"], check.timeout, inside)
         try:
             while True:
@@ -337,12 +334,13 @@ class DockerRuntime(Linked):
         return open_network(pause) if pause else None
 
     async def _restrict(self, local: LocalTask, name: str) -> None:
-        check_enforceable(local, is_able=self.restrict is not None)
-        assert self.restrict is not None
+        restrict = self._link.restriction()
+        check_enforceable(local, is_able=restrict is not None)
+        assert restrict is not None
         if (namespace := await self.network_of(local.id)) is None:
             raise Unfit("security groups need the task's pause container, whose process the agent cannot see")
         try:
-            await self.restrict(local, namespace)
+            await restrict(local, namespace)
         finally:
             os.close(namespace)
         self._notes.write(local.id, name, hasGroups=True)
@@ -351,8 +349,8 @@ class DockerRuntime(Linked):
         if local.task.security_groups:
             await self._restrict(local, name)
         joins = has_own_network(local.definition) and not local.container(name).disable_networking
-        if joins and self.before_start and (pause := await self._api.inspect(spec.pause_name(local.id))):
-            await self.before_start(local, name, Path(f"/proc/{pause['State']['Pid']}/ns/net"))
+        if joins and (pause := await self._api.inspect(spec.pause_name(local.id))):
+            await self._link.hooks.on_network(local, name, Path(f"/proc/{pause['State']['Pid']}/ns/net"))
 
     def _task_folder(self, task: str) -> Path:
         return self._folder / "tasks" / task

@@ -29,7 +29,7 @@ from agent.docker.api import DockerError
 from agent.features import Context, Feature
 from agent.serve.relay import REQUEST_BYTES_MAX, Relay
 from agent.serve.task_metadata import listen_for_tasks
-from agent.supervisor import join_network
+from agent.supervision.isolation import join_network
 from cluster import keys
 from cluster.secrets.task_keys import FROM_IAM, SESSION_S, Session, fetch_token, read_token, role_secret_key
 from journal.errors import JournalError

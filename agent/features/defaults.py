@@ -13,7 +13,7 @@ from agent.decide.private_ports import PRIVATE, PUBLIC
 from agent.host import confine
 from agent.host.folder import AgentFolder, FolderError
 from agent.options import AgentOptions, RuntimeKind
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 from journal.util.files import exists
 
 PRIVATE_PORTS_NOTE = "private-ports.json"

@@ -19,8 +19,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.model import LocalTask
 from agent.host.acls import Unsupported, close_except_to
 from agent.host.folder import AgentFolder, FolderError
-from agent.supervision.state import is_alive, read_json
-from agent.supervisor import write_json
+from agent.supervision.state import is_alive, read_json, write_json
 from agent.task_hooks import TaskHooks
 from cluster.containers.confinement import CONFINES, Confinement
 from cluster.containers.runtimes import DOCKER

@@ -40,8 +40,8 @@ from agent.decide.ignored_images import KEPT
 from agent.decide.model import LocalTask
 from agent.host import trees
 from agent.supervision import redo
-from agent.supervision.state import read_json, stage_text, sync_by
-from agent.supervisor import SPOOL, write_json
+from agent.supervision.output import SPOOL
+from agent.supervision.state import read_json, stage_text, sync_by, write_json
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
 from cluster.records import Task, TaskDefinition

@@ -13,7 +13,7 @@ from functools import cache
 from pathlib import Path
 
 from agent.decide.model import LocalTask
-from agent.supervisor import boot_id
+from agent.supervision.state import boot_id
 
 CHECKPOINT, OUTPUT, INPUTS, FILES = "checkpoint", "output", "inputs", "files"
 VARIABLES = {name: f"SYNOD_{name.upper()}" for name in (CHECKPOINT, OUTPUT, INPUTS, FILES)}

@@ -28,7 +28,7 @@ from agent.logs.lines import (
     split,
 )
 from agent.process.files import attempt_folder
-from agent.supervisor import MARK_BYTES, SPOOL, TIMES
+from agent.supervision.output import MARK_BYTES, SPOOL, TIMES
 from journal.util.files import exists
 from journal.util.lazy import dataclass
 

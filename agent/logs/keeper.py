@@ -29,7 +29,7 @@ from agent.logs.pushed import Parts
 from agent.logs.retention import Limits, Retention
 from agent.logs.store import BLOCK_BYTES, PUSHED, SEGMENT_BYTES, STORE, About, Key, Store
 from agent.repeat import repeat
-from cluster.query.pattern import PatternInvalid
+from cluster.query.automaton import PatternInvalid
 from cluster.records import ContainerDefinition
 from cluster.records.logs import GroupRules, group_of, stream_name
 from journal.errors import JournalError

@@ -11,7 +11,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from agent.logs.lines import LINE_BYTES_MAX, Line
-from cluster.query.pattern import Pattern, PatternInvalid
+from cluster.query.automaton import PatternInvalid
+from cluster.query.pattern import Pattern
 from cluster.query.search import Search, TooCostly
 
 PATTERN, DATETIME = "awslogs-multiline-pattern", "awslogs-datetime-format"

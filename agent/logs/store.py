@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from agent.logs import segments
 from agent.logs.lines import DAMAGED, Line, Lines, Wanted, notice, page_of
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 from journal.util.files import sync_path, write_synced
 from journal.util.lazy import dataclass
 

@@ -12,7 +12,7 @@ import trio
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
-from agent.supervisor import join_network
+from agent.supervision.isolation import join_network
 from cluster.fit.demands import escape_from_groups
 
 OpenNetwork = Callable[[], Awaitable[int | None]]

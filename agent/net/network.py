@@ -57,7 +57,7 @@ from agent.decide.sources import pinning
 from agent.decide.subnets import parse_subnet, untold_subnet
 from agent.host.scope import SLICE
 from agent.net.uplinks import link_mtu
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 from cluster.records import NetworkInterface
 from journal.util.files import exists
 

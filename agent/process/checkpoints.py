@@ -12,7 +12,8 @@ from pathlib import Path
 from agent.decide.model import LocalTask
 from agent.host import temporary
 from agent.host.job_directories import CHECKPOINT, IN_CONTAINER
-from agent.process.files import attempt_folder, is_alive, read_json
+from agent.process.files import attempt_folder
+from agent.supervision.state import is_alive, read_json
 from cluster.kinds import digest
 from cluster.records.tasks import JobTask
 

@@ -5,10 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from agent.supervision.state import is_alive, read_json
 from journal.util.files import exists
-
-__all__ = ["RESTART", "attempt_folder", "is_alive", "read_json", "restarts"]
 
 RESTART = "restart."
 """Folder of a later attempt, below the container's: ``restart.1`` and so on. The last two are kept."""

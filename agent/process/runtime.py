@@ -43,16 +43,15 @@ from agent.net import probes
 from agent.net.namespaces import check_enforceable
 from agent.net.network import TaskNetwork, address_of
 from agent.process.accounts import family_id, reserve
-from agent.process.files import RESTART, attempt_folder, is_alive, read_json, restarts
+from agent.process.files import RESTART, attempt_folder, restarts
 from agent.process.spec import LogLimits, bind_ports, check_probed_port, close_volumes, given_to, make_spec
 from agent.process.supervisors import Supervisors
 from agent.sandbox.limits import read_verdict
 from agent.sandbox.task import user_of
 from agent.supervision.container import SUPERVISOR_KILLED
-from agent.supervision.isolation import hold_variables
-from agent.supervision.state import put_text, start_time
-from agent.supervisor import boot_id, write_json
-from agent.task_hooks import STANDALONE, Link, Linked
+from agent.supervision.isolation import hold_variables, network_of
+from agent.supervision.state import boot_id, is_alive, put_text, read_json, start_time, write_json
+from agent.task_hooks import STANDALONE, Link
 from cluster.records import HealthCheck, NetworkBinding
 from journal.program.pidfd import open_pidfd, send_signal
 from journal.util.files import exists
@@ -62,7 +61,7 @@ RETRY_S = 1.0
 NOT_STARTED = ContainerState()
 
 
-class ProcessRuntime(Linked):
+class ProcessRuntime:
     """Runs containers as processes. ``folder`` is the agent's."""
 
     def __init__(
@@ -92,7 +91,7 @@ class ProcessRuntime(Linked):
         self._network = network
         self._is_confined = is_confined
         self._ignores_fields = ignores_fields
-        super().__init__(link)
+        self._link = link
         self._joining: dict[str, trio.Lock] = {}
         """By task: containers enter its network one after the other, since the first one makes it."""
         self._wall = wall
@@ -128,10 +127,10 @@ class ProcessRuntime(Linked):
         async with self._joining.setdefault(local.id, trio.Lock()):
             network = await self._join(local, self._network)
             try:
-                if network is not None and self.restrict is not None and local.task.security_groups:
-                    await self.restrict(local, network)
-                if network is not None and self.before_start is not None:
-                    await self.before_start(local, container, Path(f"/proc/self/fd/{network}"))
+                if network is not None:
+                    if local.task.security_groups and (restrict := self._link.restriction()):
+                        await restrict(local, network)
+                    await self._link.hooks.on_network(local, container, Path(f"/proc/self/fd/{network}"))
                 await self._start(local, container, attempt, network)
             finally:
                 if network is not None:
@@ -142,7 +141,7 @@ class ProcessRuntime(Linked):
         folder = base / f"{RESTART}{attempt}" if attempt else base
         folder.mkdir(parents=True, exist_ok=True)
         try:
-            check_enforceable(local, is_able=network is not None and self.restrict is not None)
+            check_enforceable(local, is_able=network is not None and self._link.restriction() is not None)
             if not attempt and fetching.has_downloads(local):
                 await self._fetch(local, container, base, network)
             spec = self._spec(local, container, base, has_network=network is not None)
@@ -189,7 +188,7 @@ class ProcessRuntime(Linked):
         """Return the network that a container is to enter, an open file; None: it stays in the machine's."""
         for container in local.containers:
             folder, _ = self._attempt_folder(local.id, container.name)
-            found = supervisor.network_of(str(folder))
+            found = network_of(str(folder))
             if found is None:
                 continue
             if (read_json(f"{folder}/spec.json") or {}).get("hasNetwork"):
@@ -204,9 +203,7 @@ class ProcessRuntime(Linked):
         """Return a task's network namespace, an open file; None if nothing of it runs."""
         await trio.lowlevel.checkpoint()
         folders = (self._attempt_folder(local.id, container.name)[0] for container in local.containers)
-        return next(
-            (it for folder in folders if (it := supervisor.network_of(str(folder))) is not None), None
-        )
+        return next((it for folder in folders if (it := network_of(str(folder))) is not None), None)
 
     async def signal(self, task: str, container: str, *, kill: bool) -> bool:
         await trio.lowlevel.checkpoint()
@@ -247,7 +244,7 @@ class ProcessRuntime(Linked):
             if check is None or known.started_at is None:
                 await self._until_ended(folder)
                 continue
-            passes = partial(_passes, folder, check, known, self.address)
+            passes = partial(_passes, folder, check, known, self._link.address())
             checking = partial(self._checks.until_changed, (task, container), folder, check, known.started_at)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_first, nursery.cancel_scope, self._until_ended, folder)
@@ -338,7 +335,7 @@ class ProcessRuntime(Linked):
             has_network=has_network,
             has_resolver=self.gives_resolvers and bool(container.dns_servers),
             account=account,
-            address=self.address,
+            address=self._link.address(),
             is_confined=is_confined,
             ignores_fields=self._ignores_fields or bool(first),  # an earlier agent may have begun it
         )
@@ -395,11 +392,7 @@ async def _passes(folder: Path, check: HealthCheck, state: ContainerState, addre
     own = [each.private_ipv4_address for each in state.network_interfaces]
     addresses = own if spec.get("hasNetwork") else probes.of_machine(address)
     port = spec.get("probedPort")
-    inside = (
-        partial(trio.to_thread.run_sync, supervisor.network_of, str(folder))
-        if spec.get("hasGroups")
-        else None
-    )
+    inside = partial(trio.to_thread.run_sync, network_of, str(folder)) if spec.get("hasGroups") else None
     return port is not None and await probes.passes(check.probe, addresses, port, check.timeout, inside)
 
 

@@ -32,7 +32,7 @@ from agent.process.accounts import volume_group
 from agent.process.names import resolver_files
 from agent.process.passwd import account_files, name_of, needs_name
 from agent.sandbox.process import for_guard, guarded
-from agent.supervisor import SPOOL
+from agent.supervision.output import SPOOL
 from cluster.containers.runtimes import CONTAINER, RUNTIME_LABEL
 from cluster.records import ContainerDefinition, NetworkBinding, NetworkMode, Protocol, Volume
 from cluster.records.logs import group_of

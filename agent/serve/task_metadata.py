@@ -28,7 +28,7 @@ from agent.host.metadata_tokens import MetadataKey
 from agent.host.size import CPU_UNITS_A_CORE
 from agent.host.task_inputs import METADATA_URI
 from agent.serve.introspection import Names, status_now
-from agent.supervisor import write_json
+from agent.supervision.state import write_json
 from cluster.keys import uuid_of
 from cluster.records import ContainerStatus, NetworkMode, TaskStatus
 from cluster.records.logs import group_of, stream_name

@@ -15,12 +15,13 @@ from typing import cast
 import trio
 
 from agent.host.folder import container_folder
-from agent.process.files import attempt_folder, read_json
+from agent.process.files import attempt_folder
 from agent.process.runtime import beside_command
 from agent.sessions import on_terminal
 from agent.sessions.command import CannotRun, Command, Say, Start, Wanted
 from agent.sessions.frames import DATA_MAX, Kind
 from agent.sessions.processes import end_session, signal_process
+from agent.supervision.state import read_json
 from journal.util.files import exists
 from journal.util.lazy import dataclass
 

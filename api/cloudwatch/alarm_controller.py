@@ -23,8 +23,9 @@ from cluster.controller.runner import Runner
 from cluster.controller.runtime import Calling, Surroundings
 from cluster.keys import Kind, Parsed
 from cluster.measure.depths import SAMPLE_S
+from cluster.measure.formula import QueryInvalid
 from cluster.measure.namespaces import SQS
-from cluster.measure.queries import QueryInvalid, answer
+from cluster.measure.queries import answer
 from cluster.records.alarms import Alarm
 from journal.errors import JournalError
 from schedulers.service.alarms import awaited

@@ -19,6 +19,7 @@ from api.core.calls import Api, Call
 from cluster.measure import queries
 from cluster.measure.buckets import NO_UNIT, RENEW_S, series_of
 from cluster.measure.calculation import STEPS_MAX
+from cluster.measure.formula import QueryInvalid
 from cluster.measure.stored import METRICS
 from cluster.records.metrics import Metric
 
@@ -100,7 +101,7 @@ async def get_metric_data(call: Call[Arns]) -> Mapping[str, Any]:
     part = call.page(most=DATA_POINTS_MAX)
     start, end = _times(call, min(query.period_s or 60 for query in asked))
     _charge(call, min(queries.cost(asked, end - start), STEPS_MAX))
-    with translate(queries.QueryInvalid, partial(ApiError, "ValidationError"), "{}."):
+    with translate(QueryInvalid, partial(ApiError, "ValidationError"), "{}."):
         async with reader_of(call.api) as reader:
             answers = await queries.answer(reader, asked, start, end)
     # A page goes on behind a query and a time, so values that arrive meanwhile do not shift it.

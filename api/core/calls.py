@@ -21,7 +21,7 @@ from api.auth.policy.principals import ROOT, Principal
 from api.auth.policy.teams import NO_TEAMS, Teams
 from api.aws import pages
 from api.aws.arns import Arns
-from api.aws.errors import ApiError, contended, invalid, server
+from api.aws.errors import contended, invalid, server
 from api.aws.parameters import Unenforced, present_of
 from api.core.live import LiveState
 from api.core.queues import Queues
@@ -303,6 +303,3 @@ class Service[A: Arns]:
     background: Callable[[Api], Background] = lambda _api: Background()
     follows: Sequence[bytes] = ()
     """The ``prefixes`` of its controllers."""
-
-
-__all__ = ["CHANGES_MAX", "Api", "ApiError", "Background", "Call", "Decide", "Handler", "Needs", "Service"]

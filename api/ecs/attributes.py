@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
 from api.ecs.calls import Call
-from api.ecs.errors import ApiError, invalid, target_not_found
+from api.ecs.errors import invalid, target_not_found
 from api.ecs.find import INSTANCES, cluster_of
 from cluster import offers
 from cluster.fit.strategies import ANY_MACHINE

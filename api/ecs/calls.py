@@ -7,5 +7,3 @@ from api.ecs.arns import EcsArns
 
 Call = calls.Call[EcsArns]
 Handler = calls.Handler[EcsArns]
-
-__all__ = ["Call", "Handler"]

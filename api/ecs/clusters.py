@@ -8,12 +8,12 @@ from typing import Any
 
 from api.auth.policy.needs import Need
 from api.auth.policy.tenants import CLUSTER
-from api.aws.errors import translate
+from api.aws.errors import ApiError, translate
 from api.aws.parameters import Exemption, acts_on, unless
 from api.ecs import present
 from api.ecs.account import DEFAULTS, check_setting, effective
 from api.ecs.calls import Call
-from api.ecs.errors import ApiError, cluster_not_found, invalid
+from api.ecs.errors import cluster_not_found, invalid
 from api.ecs.find import cluster_of, found_and_missing, tags_of
 from api.ecs.strategies import listing
 from cluster import keys, offers

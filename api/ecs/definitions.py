@@ -9,14 +9,14 @@ from functools import partial
 from typing import Any
 
 from api.auth.policy.charging import shown_families
-from api.aws.errors import translate
+from api.aws.errors import ApiError, translate
 from api.aws.pages import foreign_token
 from api.aws.parameters import acts_on
 from api.core.followers import check_new_revision
 from api.ecs import present
 from api.ecs.asked import difference
 from api.ecs.calls import Call
-from api.ecs.errors import ApiError, client
+from api.ecs.errors import client
 from api.ecs.expressions import DEFINITION_CHARACTERS_MAX, check_constraint
 from api.ecs.find import definition_at, tags_of
 from api.ecs.log_groups import check_log_options

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
 from api.ecs.calls import Call
-from api.ecs.errors import ApiError, invalid
+from api.ecs.errors import invalid
 from api.ecs.find import SERVICES, cluster_of, found_and_missing
 from api.ecs.present import maps
 from api.ecs.present_services import brought_by, counts, desired

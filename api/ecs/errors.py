@@ -37,15 +37,3 @@ def service_not_found() -> ApiError:
 
 def target_not_found(message: str) -> ApiError:
     return ApiError("TargetNotFoundException", message)
-
-
-__all__ = [
-    "NAMES",
-    "ApiError",
-    "client",
-    "cluster_not_found",
-    "invalid",
-    "service_not_found",
-    "target_not_found",
-    "unsupported",
-]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from api.aws.errors import translate
-from api.ecs.errors import ApiError, invalid
+from api.aws.errors import ApiError, translate
+from api.ecs.errors import invalid
 from cluster.query import Budget, BudgetSpent, QueryInvalid, compiled, facts_of
 from cluster.state import ClusterState, InstanceView
 

@@ -9,9 +9,10 @@ from typing import TypeVar
 from api.auth.policy.needs import Need
 from api.auth.policy.tenants import CLUSTER
 from api.aws import tags
+from api.aws.errors import ApiError
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
-from api.ecs.errors import ApiError, client, cluster_not_found, invalid, service_not_found
+from api.ecs.errors import client, cluster_not_found, invalid, service_not_found
 from cluster.pools.provisioning import any_task
 from cluster.records import ClusterStatus, DefinitionStatus, Tag, TaskDefinition
 from cluster.state import At, ClusterState

@@ -9,12 +9,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from api.aws.errors import translate
+from api.aws.errors import ApiError, translate
 from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call
 from api.ecs.clusters import creation
-from api.ecs.errors import ApiError, client, invalid
+from api.ecs.errors import client, invalid
 from api.ecs.expressions import instance_filter
 from api.ecs.find import INSTANCES, cluster_of, require_cluster, tags_of
 from api.ecs.tasks import give_up

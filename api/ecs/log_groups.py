@@ -14,7 +14,8 @@ from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.aws.errors import DENIED, ApiError
 from api.ecs.errors import client
-from cluster.query.pattern import PatternInvalid, PatternMalformed
+from cluster.query.automaton import PatternInvalid
+from cluster.query.pattern import PatternMalformed
 from cluster.records import TaskDefinition
 from cluster.records.logs import AWSLOGS, group_of, log_prefixes
 

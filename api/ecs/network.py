@@ -86,13 +86,6 @@ def compatibilities(record: TaskDefinition) -> list[str]:
     return found if fargate_problem(record) else [*found, FARGATE]
 
 
-def launch_of(params: Mapping[str, Any]) -> tuple[str, str]:
-    """Return a call's launch type, and its capacity provider with the largest share, "" for none."""
-    strategy = params.get("capacityProviderStrategy") or [{}]
-    largest = max(strategy, key=lambda item: (item.get("weight") or 0, item.get("base") or 0))
-    return launch_type_of(params), str(largest.get("capacityProvider", ""))
-
-
 def launch_type_of(params: Mapping[str, Any]) -> str:
     """Return the launch type that a call asks for, or that its providers have. Raises ``ApiError``."""
     launch_type, strategy = params.get("launchType"), params.get("capacityProviderStrategy") or []
@@ -173,15 +166,3 @@ def subnet_of(state: ClusterState, view: TaskView) -> str:
     """Return the first subnet that was named."""
     subnets: Sequence[str] = vpc_of(state, view).get("subnets") or [""]
     return subnets[0]
-
-
-__all__ = [
-    "FARGATE",
-    "attachment_id",
-    "attachments",
-    "check_definition",
-    "check_launch",
-    "compatibilities",
-    "launch_of",
-    "platform_version",
-]

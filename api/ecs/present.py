@@ -10,9 +10,10 @@ from typing import Any, Protocol
 
 from api.ecs.arns import EcsArns
 from api.ecs.asked import as_asked
-from api.ecs.network import FARGATE, attachment_id, attachments, compatibilities, platform_version
+from api.ecs.network import attachment_id, attachments, compatibilities, platform_version
 from cluster import records
 from cluster.codec import Record
+from cluster.fit.strategies import FARGATE
 from cluster.keys import uuid_of
 from cluster.records import ContainerStatus, LastStatus, NetworkMode, Resource, Tag
 from cluster.records.pools import POOL_ATTRIBUTE

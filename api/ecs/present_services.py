@@ -12,8 +12,6 @@ from cluster.state import Phase, ServiceView
 from cluster.status.health import is_seen_running
 from schedulers.service.placing import desired_count
 
-__all__ = ["counts", "desired", "maps", "service"]
-
 
 def service(call: Call, view: ServiceView, *, with_tags: bool = False) -> dict[str, Any]:
     """Return a ``Service``. What has no task any more, or was never anything else, is at 0."""

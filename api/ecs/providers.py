@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from api.aws.errors import shortened, translate
+from api.aws.errors import ApiError, shortened, translate
 from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call
-from api.ecs.errors import ApiError, client, invalid, unsupported
+from api.ecs.errors import client, invalid, unsupported
 from api.ecs.find import cluster_of, found_and_missing, tags_of
 from cluster.codec import RecordInvalid
 from cluster.fit.strategies import ANY_MACHINE

@@ -20,22 +20,22 @@ from typing import Any
 import trio
 
 from api.auth.policy.charging import Payer, payer_of, team_in
-from api.aws.errors import translate
+from api.aws.errors import ApiError, translate
 from api.aws.parameters import acts_on
 from api.ecs import present, waiting
 from api.ecs.calls import Call
 from api.ecs.definitions import OVERRIDABLE, with_amounts
-from api.ecs.errors import ApiError, client, invalid, unsupported
+from api.ecs.errors import client, invalid, unsupported
 from api.ecs.expressions import CONSTRAINTS_MAX, check_constraint
 from api.ecs.find import INSTANCES, cluster_of, definition_of, tags_of
-from api.ecs.network import FARGATE, check_launch, launch_type_of
+from api.ecs.network import check_launch, launch_type_of
 from api.ecs.security_groups import check_network, membership_for
 from api.ecs.strategies import check_strategy, items_of
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.containers.runtimes import ignored_image
 from cluster.fit.feasible import POOL, QUOTA, Judge, Need, allowance, need_of, over_quota
-from cluster.fit.strategies import ANY_MACHINE, Item, allowed_pools, strategy_in
+from cluster.fit.strategies import ANY_MACHINE, FARGATE, Item, allowed_pools, strategy_in
 from cluster.pools import provisioning
 from cluster.pools.providers import providers_of
 from cluster.records import (

@@ -7,18 +7,18 @@ from dataclasses import replace
 from typing import Any
 
 from api.auth.policy.charging import check_service_change, stored_payer
-from api.aws.errors import translate
+from api.aws.errors import ApiError, translate
 from api.aws.parameters import acts_on
 from api.ecs import present_services as present
 from api.ecs.balancing import check_groups
 from api.ecs.before import with_command
 from api.ecs.calls import Call
 from api.ecs.definitions import without_nulls
-from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
+from api.ecs.errors import invalid, service_not_found, unsupported
 from api.ecs.find import SERVICES, cluster_of, definition_of, only_teams, require_cluster, tags_of
 from api.ecs.names import CONNECT, check_names
 from api.ecs.network import check_launch, has_port, launch_type_of
-from api.ecs.present import ZONE
+from api.ecs.present import ZONE, maps
 from api.ecs.run_task import (
     NETWORK,
     NO_PUBLIC_IP,
@@ -220,9 +220,9 @@ def _updated(call: Call, before: Mapping[str, Any]) -> Service:
     if call.get("enableExecuteCommand") is not None:
         fields["refusesExec"] = not call.get("enableExecuteCommand") or None
     if call.get("placementConstraints") is not None:
-        fields["placementConstraints"] = present.maps(constraints_of(call))
+        fields["placementConstraints"] = maps(constraints_of(call))
     if call.get("placementStrategy") is not None:
-        fields["placementStrategy"] = present.maps(strategy_of(call))
+        fields["placementStrategy"] = maps(strategy_of(call))
     fields["deploymentConfiguration"] = fields.get("deploymentConfiguration", {}) | _configuration(call)
     with translate(RecordInvalid, invalid):
         service = Service.from_map(fields)

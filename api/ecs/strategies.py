@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from api.aws.errors import shortened
-from api.ecs.errors import ApiError, invalid
+from api.aws.errors import ApiError, shortened
+from api.ecs.errors import invalid
 from api.ecs.providers import changing
 from cluster.batch.jobs import all_jobs
 from cluster.fit import strategies

@@ -8,13 +8,14 @@ from functools import partial
 from typing import Any
 
 from api.auth.policy.charging import check_service_change
+from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
 from api.aws.tags import is_reserved
 from api.ecs import present, providers
 from api.ecs.arns import Named
 from api.ecs.attributes import changing_settings, settings_of
 from api.ecs.calls import Call
-from api.ecs.errors import ApiError, cluster_not_found, invalid
+from api.ecs.errors import cluster_not_found, invalid
 from api.ecs.find import INSTANCES, SERVICES, TASKS, Finder, tags_of
 from api.ecs.tasks import changing
 from cluster import offers

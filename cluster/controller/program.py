@@ -18,7 +18,6 @@ from journal.program.skeleton import ProgramOptions, open_program, run_with
 if TYPE_CHECKING:
     from prometheus_client import Metric
 
-__all__ = ["ProgramOptions", "run"]
 
 Metrics = Callable[[Runtime], Iterable["Metric"]]
 

@@ -18,18 +18,6 @@ from cluster.measure.formula import Apply, Name, Node, QueryInvalid, parse, walk
 from cluster.measure.model import STATISTICS, Series
 from cluster.records.metrics import Metric, MetricQuery
 
-__all__ = [
-    "Answers",
-    "QueryInvalid",
-    "answer",
-    "cost",
-    "cost_problem",
-    "operations",
-    "period_problem",
-    "problem",
-    "statistic_problem",
-]
-
 QUERIES_MAX = 500
 CHARACTERS_MAX = 32_768
 """Of all expressions together."""

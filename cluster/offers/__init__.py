@@ -65,11 +65,10 @@ from cluster.offers.services import (
     create_service,
     delete_service,
     forget_service,
-    place_for_service,
     put_rollout,
 )
 from cluster.offers.shares import release_hold, set_share, take_hold
-from cluster.offers.slots import fill_slot, forget_slot
+from cluster.offers.slots import fill_slot
 from cluster.offers.succession import succeed, take_in, take_in_definition
 from cluster.offers.tasks import (
     abandon,
@@ -114,7 +113,6 @@ __all__ = [
     "forget_cluster",
     "forget_instance",
     "forget_service",
-    "forget_slot",
     "forget_task_definition",
     "forget_token",
     "forget_volume",
@@ -124,7 +122,6 @@ __all__ = [
     "note_back",
     "pass_claim",
     "place",
-    "place_for_service",
     "put_account_setting",
     "put_inventory",
     "put_rollout",

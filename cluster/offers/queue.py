@@ -10,7 +10,7 @@ from journal.types import Revision
 
 
 def enqueue(cluster: str, name: str, run: QueuedRun) -> Offer:
-    """Queue a run under ``keys.run_name``; rejected if there is one of that name."""
+    """Queue a run under ``name``; rejected if there is one of that name."""
     return put_if(keys.queued(cluster, name), 0, run, f"enqueue {name}")
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from cluster import keys
 from cluster.offers.common import label_of, put_if, together
-from cluster.offers.tasks import place, stopping
+from cluster.offers.tasks import stopping
 from cluster.records import Rollout, Service, ServiceStatus, StopCode, Task
 from cluster.records.services import SCALED, ServiceEvent, service_events
 from cluster.records.transitions import ROLLOUT, SERVICE, IllegalTransition, check
@@ -124,23 +124,6 @@ def forget_service(cluster: str, service: Service, revision: Revision, *, at: Re
         at=at,
         label=label_of(f"forget service {name}"),
     )
-
-
-def place_for_service(cluster: str, service: str, placings: Sequence[Placing], *, at: Revision) -> Offer:
-    """Place tasks of a service, all or none, where it has exactly the tasks that it had at ``at``.
-
-    So two schedulers that both saw the same tasks missing cannot both add them. At most
-    ``TOGETHER_TASKS_MAX`` at once; the next offer then stands on this one's revision.
-    """
-    for placing in placings:
-        if placing.task.service != service:
-            raise ValueError(f"task {placing.task_id} is of group {placing.task.group}, not of {service}")
-    by = f"service {service}"
-    placed = [
-        place(cluster, one.instance, one.task_id, one.task, at=at, by=by, alone=one.alone) for one in placings
-    ]
-    counted = Offer(mutations=(), ranges=(_index(cluster, service),), at=at)
-    return together(*placed, counted, label=f"{by}: place {len(placings)}")
 
 
 def put_rollout(

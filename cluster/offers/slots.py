@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster import keys
-from cluster.offers.common import delete_if, put_if, together
+from cluster.offers.common import put_if, together
 from cluster.offers.tasks import place
 from cluster.records import Slot, Task
 from journal.offers import Offer
@@ -29,8 +29,3 @@ def fill_slot(
     key = keys.slot(cluster, owner, name)
     filled = put_if(key, revision, slot)
     return together(placed, filled, label=f"{owner}: fill {name} with {slot.task}")
-
-
-def forget_slot(cluster: str, owner: str, name: str, revision: Revision) -> Offer:
-    """Delete a slot that is at ``revision`` and is not wanted any more."""
-    return delete_if(keys.slot(cluster, owner, name), revision, f"{owner}: forget {name}")

@@ -25,8 +25,6 @@ from cluster.query.automaton import (
     sequence,
 )
 
-__all__ = ["Pattern", "PatternInvalid", "PatternMalformed"]
-
 PROGRAM_STEPS_MAX = 2_000
 NESTING_MAX = 50
 REPEAT_MAX = 1_000

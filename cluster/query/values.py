@@ -7,7 +7,8 @@ from datetime import datetime
 from functools import lru_cache
 
 from cluster.query.ast import MATCHING, Operator, SubjectKind
-from cluster.query.pattern import Pattern, PatternInvalid
+from cluster.query.automaton import PatternInvalid
+from cluster.query.pattern import Pattern
 
 _VERSION = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9}){0,9}", re.ASCII)
 _NUMBER = re.compile(r"-?[0-9]{1,15}(\.[0-9]{1,15})?", re.ASCII)

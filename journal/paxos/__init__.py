@@ -9,7 +9,7 @@ become durable, and how reads become linearizable. ``docs/concepts/protocol.md``
 * ``effects``, ``outbox``: the core's output, and the order of writes and sends. ``messages``: peer messages.
 * ``membership``, ``membership_history``, ``quorum``: the voters of each slot. ``changes``, ``relocation``:
   membership and address changes.
-* ``config``: settings and recovered state. ``timeouts``: adaptive timeouts. ``released``: compatibility.
+* ``config``: settings and recovered state. ``timeouts``: adaptive timeouts.
 """
 
 from __future__ import annotations

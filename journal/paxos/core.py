@@ -74,12 +74,11 @@ from journal.paxos.messages import (
 from journal.paxos.outbox import Outbox
 from journal.paxos.quorum import is_quorum
 from journal.paxos.reads import FollowerReads
-from journal.paxos.released import ReleasedAttributes
 from journal.paxos.timeouts import BULK_BYTES, DiskTimes, Timeouts
 from journal.types import Ballot, NodeId, Slot
 
 
-class Paxos(ReleasedAttributes):
+class Paxos:
     """One Multi-Paxos node. Not thread-safe. All times are seconds on one monotonic clock."""
 
     def __init__(

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import msgpack
 
-from journal.commits import OUTCOME_HEAD, Change, Commit, commits
+from journal.commits import OUTCOME_HEAD
 from journal.entries import (
     KIND_COMPACTION,
     KIND_MEMBERSHIP,
@@ -706,6 +706,3 @@ def _without[T](repeated: set[int], decided: list[T]) -> list[T]:
 
 def _family(reader: Reader, family: bytes) -> list[tuple[bytes, bytes]]:
     return [(key, verify_checksum(key, raw)) for key, raw in reader.iterate(family, family_end(family))]
-
-
-__all__ = ["CHAIN_START", "Change", "Commit", "Folded", "Lease", "Record", "Space", "commits"]

@@ -12,8 +12,9 @@ from cluster.autoscaling.alarms import AlarmView
 from cluster.autoscaling.scaling import Scaled, alarms_by_service
 from cluster.controller.runtime import Surroundings
 from cluster.measure import traffic
+from cluster.measure.formula import QueryInvalid
 from cluster.measure.history import INTERVAL_S
-from cluster.measure.queries import QueryInvalid, answer
+from cluster.measure.queries import answer
 from cluster.measure.queues import Backlogs, Followed
 from cluster.measure.reader import Reader, open_reader
 from cluster.network.targets import entries_of, group_of_arn

@@ -60,7 +60,6 @@ from journal.util.lazy import dataclass
 from synod.chaos import engines, network
 from synod.chaos.invariants import (
     DAEMON,
-    REASONS,
     SETTLED,
     WEB,
     WEB_TASKS,
@@ -68,7 +67,6 @@ from synod.chaos.invariants import (
     Broken,
     check_history,
     check_requests,
-    check_web,
     every_task,
     folded,
     moving_services,
@@ -77,16 +75,7 @@ from synod.chaos.invariants import (
     unfinished_jobs,
 )
 from synod.chaos.jobs import JobLoad, problems, unexplained_failures
-from synod.chaos.kills import (
-    AGENTS,
-    BALANCERS,
-    FAULT_WEIGHTS,
-    MASTER_PAUSED,
-    NODES,
-    SCHEDULERS,
-    VICTIM_EVERY_S,
-    ProcessNemesis,
-)
+from synod.chaos.kills import AGENTS, BALANCERS, NODES, SCHEDULERS, VICTIM_EVERY_S, ProcessNemesis
 from synod.chaos.machines import probes
 from synod.chaos.machines.cluster import MachineCluster
 from synod.chaos.machines.faults import MachineNemesis
@@ -103,45 +92,8 @@ from synod.history.frameworks import FrameworkHistory
 from synod.history.jobs import JobHistory
 from synod.local import LocalCluster, aws
 from synod.local.balancers import balancer_plan
-from synod.local.cluster import LocalClusterError
 from synod.local.processes import poll
-from synod.local.state import free_ports
-
-__all__ = [
-    "AGENTS",
-    "BALANCERS",
-    "DAEMON",
-    "FAULT_WEIGHTS",
-    "HEALTHY_AFTER_S",
-    "MASTER_PAUSED",
-    "NODES",
-    "READY_S",
-    "REASONS",
-    "REQUESTS_PER_S",
-    "SCHEDULERS",
-    "SCRIPT",
-    "STEADY_S",
-    "VICTIM_EVERY_S",
-    "WEB",
-    "WEB_TASKS",
-    "WORKER",
-    "ZONES",
-    "Broken",
-    "ControlChaos",
-    "Report",
-    "check_history",
-    "check_requests",
-    "check_web",
-    "client",
-    "commits_of",
-    "folded",
-    "main",
-    "moving_services",
-    "shown",
-    "steady",
-    "timed",
-    "unfinished_jobs",
-]
+from synod.local.state import LocalClusterError, free_ports
 
 REQUESTS_PER_S = 40
 ZONES = "abc"

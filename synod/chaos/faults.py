@@ -16,7 +16,7 @@ from synod.chaos.idle import idle_period
 from synod.chaos.network import CLIENTS, Cuts, between
 from synod.chaos.schedule import Fault, Round
 from synod.chaos.small_buffer import BUFFER_BYTES_MAX
-from synod.local.cluster import LocalClusterError
+from synod.local.state import LocalClusterError
 
 FLAPS_MAX = 40
 EXIT_TIMEOUT_S = 5.0

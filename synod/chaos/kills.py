@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 
 from synod.chaos.mesos.load import MASTERS, FrameworkLoad
 from synod.local import LocalCluster
-from synod.local.cluster import LocalClusterError
+from synod.local.state import LocalClusterError
 
 NODES = 3
 AGENTS = 5

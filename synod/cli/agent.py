@@ -264,7 +264,8 @@ def agent(
     from agent.docker import Pull
     from agent.docker.images import ImageLimits
     from agent.host.folder import read_identity
-    from agent.main import AgentOptions, RuntimeKind, run
+    from agent.main import run
+    from agent.options import AgentOptions, RuntimeKind
 
     given["attributes"] |= pool_attributes(given.pop("pool"), given.pop("machine"))
     folder = given["folder"]

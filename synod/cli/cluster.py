@@ -35,13 +35,13 @@ from synod.cli.status import show_views
 from synod.cli.up_dialects import dialect_options, take_dialects
 from synod.local import LocalCluster
 from synod.local.api import view_api, wait_api
-from synod.local.cluster import NoCluster
 from synod.local.dialects import dialect_lines, plan_dialect, wait_dialects
 from synod.local.finds import BALANCER, use_docker, use_haproxy
 from synod.local.instances import forget_removed
 from synod.local.kinds import KINDS, kind_of
 from synod.local.programs import view_programs, wait_programs
 from synod.local.size import share
+from synod.local.state import NoCluster
 
 NODES = 3
 AGENTS = 2

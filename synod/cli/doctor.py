@@ -78,8 +78,7 @@ def _ports(folder: Path) -> tuple[set[int], set[int] | None]:
     """Return the ports that `synod up` needs, and those of them that its cluster holds, if there is one."""
     from synod.cli.cluster import API_PORT_ABOVE, BASE_PORT, NODES
     from synod.local import LocalCluster
-    from synod.local.cluster import NoCluster
-    from synod.local.state import HOST, NodePlan
+    from synod.local.state import HOST, NoCluster, NodePlan
 
     try:
         cluster = LocalCluster.load(folder)

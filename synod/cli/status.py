@@ -35,9 +35,8 @@ from synod.cli.status_warnings import (
     retention_warnings,
 )
 from synod.local.api import ApiView, view_api
-from synod.local.cluster import NodeView
 from synod.local.programs import ProgramView, view_programs
-from synod.local.view import votes_of, what_is_missing
+from synod.local.view import NodeView, votes_of, what_is_missing
 
 WAIT_S = 60.0
 POLL_S = 0.25

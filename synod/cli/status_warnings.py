@@ -15,7 +15,7 @@ from journal.status import Alarm, NodeStatus
 from synod.admin.absent_agents import scan_at, troubles
 from synod.cli.common import Target, with_journal
 from synod.cli.failures import CommandFailed
-from synod.local.cluster import NodeView
+from synod.local.view import NodeView
 
 if TYPE_CHECKING:
     from journal.client import Journal

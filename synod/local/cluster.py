@@ -43,10 +43,8 @@ from synod.local.state import (
     HOST,
     AgentPlan,
     LocalClusterError,
-    NoCluster,
     NodePlan,
     NotReady,
-    PortInUse,
     State,
     inherited_environment,
     require_free,
@@ -58,8 +56,6 @@ lazy from synod.local.tasks import containers, note_tasks, stop_tasks
 
 if TYPE_CHECKING:
     from journal.status import NodeStatus
-
-__all__ = ["LocalCluster", "LocalClusterError", "NoCluster", "NodeView", "NotReady", "PortInUse"]
 
 
 STOP_PATIENCE_S = 10.0

@@ -23,8 +23,9 @@ from agent.control.deletions import Deleter
 from agent.control.reports import Reporter
 from agent.docker.api import DockerApi
 from agent.host.folder import AgentFolder
-from agent.main import AgentOptions, RuntimeKind, run
+from agent.main import run
 from agent.net.network import TaskNetwork
+from agent.options import AgentOptions, RuntimeKind
 from agent.process import ProcessRuntime
 from agent.process.supervisors import Supervisors
 

@@ -25,7 +25,7 @@ from agent.decide.model import Phase
 from agent.host import task_inputs as given
 from agent.host.confine import Tenants, prepare
 from agent.host.folder import AgentFolder, FolderError
-from agent.main import AgentOptions
+from agent.options import AgentOptions
 from agent.process import passwd
 from agent.process.accounts import FIRST, family_id
 from agent.process.runtime import run_beside

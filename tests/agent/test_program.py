@@ -18,11 +18,13 @@ import pytest
 import structlog
 import trio
 
+from agent.assembly import registration_of
 from agent.client.places import TaskElsewhere, find_place
 from agent.dns.listening import Listening
 from agent.host.folder import AgentFolder, FolderError, log_files
-from agent.main import AgentOptions, registration_of, run
-from agent.supervisor import start_time
+from agent.main import run
+from agent.options import AgentOptions
+from agent.supervision.state import start_time
 from cluster.feed import ClusterFeed, follow
 from cluster.ops import ClusterError, find_task, stop_task
 from cluster.state import ClusterState, TaskView

@@ -9,7 +9,6 @@ import pytest
 import trio
 
 from api.ecs import waiting
-from api.ecs.network import launch_of
 from api.ecs.sweep import outlived
 from cluster import keys, offers
 from cluster.containers.confinement import CONFINES
@@ -336,11 +335,3 @@ async def test_a_started_machine_stays_in_its_pool_and_its_data_keeps_the_cluste
             await it.aws("admin", "DeleteCluster", cluster="own")
         await it.here.journal.delete(keys.volume("own", "v"))
         await it.aws("admin", "DeleteCluster", cluster="own")
-
-
-def test_launch_of_returns_what_it_was_released_with():
-    assert launch_of({}) == ("EC2", "")
-    assert launch_of({"capacityProviderStrategy": strategy(FARGATE=1, FARGATE_SPOT=2)}) == (
-        "FARGATE",
-        "FARGATE_SPOT",
-    )

@@ -6,11 +6,12 @@ import pytest
 import trio
 
 from api.commands.session import Misused, Session
-from cluster import keys, offers
+from cluster import offers
 from cluster.feed import share
 from cluster.records import QueuedRun
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
+from tests.support.cluster.records import run_name
 from tests.support.controllers import run_controllers
 
 COMMAND = {"command": ["x"], "memory": 1, "stop_timeout_s": 1, "environment": {}, "attributes": {}}
@@ -100,7 +101,7 @@ async def test_tasks_that_run_one_after_another_have_all_been_placed(tmp_path, a
 async def test_one_name_removes_450_tasks_and_leaves_those_that_run(tmp_path, autojump_clock):
     async with machine(tmp_path) as (here, runtime):
         run = await queue(here, 500, 450, owner="ann", priority=3, wait=True)
-        stored = keys.run_name(0, 1.0, "0000abcd")
+        stored = run_name(0, 1.0, "0000abcd")
         await here.journal.offer(offers.enqueue(CLUSTER, stored, QueuedRun(task_definition="run-x", count=2)))
         listed = await Caller(here)("ListQueue")
         job, old = listed["runs"]

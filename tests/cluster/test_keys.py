@@ -24,7 +24,6 @@ def test_every_key_comes_apart_as_it_was_made(cluster: str, instance: str, task:
     assert keys.parse(keys.status(cluster, instance, task)) == Parsed(Kind.STATUS, cluster, instance, task)
     slot = keys.slot(cluster, instance, task)
     assert keys.parse(slot) == Parsed(Kind.SLOT, cluster, name=task, owner=instance)
-    assert slot.startswith(keys.slots_of(cluster, instance))
     definition = keys.task_definition(f"{task}:{revision}")
     assert keys.parse(definition) == Parsed(Kind.TASK_DEFINITION, family=task, revision=revision)
     assert keys.task(cluster, instance, task).startswith(keys.tasks_of(cluster, instance))

@@ -20,7 +20,6 @@ from cluster.records import (
     DeploymentRollout,
     InstanceSettings,
     InstanceStatus,
-    LastStatus,
     QueuedRun,
     Rollout,
     RolloutState,
@@ -31,7 +30,6 @@ from cluster.records import (
     Tag,
     Task,
     TaskDefinition,
-    TaskStatus,
     Token,
     resources,
     service_events,
@@ -42,6 +40,7 @@ from cluster.state import ClusterState
 from journal.offers import Offer, Put
 from journal.types import Revision
 from tests.cluster.naive import NaiveJournal, Refused
+from tests.support.cluster.records import run_name
 
 C = "c"
 DEFINITION = TaskDefinition(
@@ -108,38 +107,16 @@ def test_together_stands_on_the_oldest_state() -> None:
 # -- services ------------------------------------------------------------------------------------
 
 
-def test_two_schedulers_that_saw_the_same_tasks_do_not_both_add_them(journal: NaiveJournal) -> None:
-    at = journal.revision
-    journal.offer(offers.place_for_service(C, "web", [placing(1), placing(2)], at=at))
-    with pytest.raises(Refused, match="RANGE"):
-        journal.offer(offers.place_for_service(C, "web", [placing(3)], at=at))
-    assert len(journal.state().service_tasks(C, "web")) == 2
-
-
-def test_a_stop_lets_nobody_add_on_an_older_count(journal: NaiveJournal) -> None:
-    placed = journal.offer(offers.place_for_service(C, "web", [placing(1)], at=journal.revision))
-    at = journal.revision
-    stopped = TaskStatus(last_status=LastStatus.STOPPED)
-    journal.offer(
-        offers.report(C, "i", "t1", placing(1).task, placed, stopped, before=None, before_revision=NONE)
-    )
-    assert journal.state().service_tasks(C, "web") == []
-    with pytest.raises(Refused, match="RANGE"):
-        journal.offer(offers.place_for_service(C, "web", [placing(2)], at=at))
-
-
 def test_nothing_is_placed_for_a_service_that_changed(journal: NaiveJournal) -> None:
     at = journal.revision
     draining = replace(WEB, status=ServiceStatus.DRAINING)
     journal.offer(offers.change_service(C, WEB, draining, at_of(journal, keys.service(C, "web"))))
     with pytest.raises(Refused, match="READ"):
-        journal.offer(offers.place_for_service(C, "web", [placing(1)], at=at))
-    with pytest.raises(ValueError, match="is of group"):
-        offers.place_for_service(C, "other", [placing(1)], at=at)
+        journal.offer(offers.place(C, "i", "t1", placing(1).task, at=at))
 
 
 def test_a_task_is_given_up_only_while_its_agent_is_away(journal: NaiveJournal) -> None:
-    placed = journal.offer(offers.place_for_service(C, "web", [placing(1)], at=journal.revision))
+    placed = journal.offer(offers.place(C, "i", "t1", placing(1).task, at=journal.revision))
     abandon = offers.abandon(
         C, "i", "t1", placing(1).task, placed, code=StopCode.TERMINATION_NOTICE, reason="lost", now=2.0
     )
@@ -160,7 +137,7 @@ def test_a_service_is_closed_when_it_has_no_tasks(journal: NaiveJournal) -> None
     late = offers.close_service(C, WEB, closed, revision, at=at)
     with pytest.raises(IllegalTransition):
         offers.close_service(C, WEB, replace(WEB, status=ServiceStatus.DRAINING), revision, at=at)
-    journal.offer(offers.place_for_service(C, "web", [placing(1)], at=at))
+    journal.offer(offers.place(C, "i", "t1", placing(1).task, at=at))
     with pytest.raises(Refused, match="RANGE"):
         journal.offer(late)
 
@@ -316,7 +293,7 @@ def test_a_request_is_done_once_per_token(journal: NaiveJournal) -> None:
 
 
 def test_queued_runs_are_in_the_order_of_priority_and_age(journal: NaiveJournal) -> None:
-    names = [keys.run_name(p, t, "id") for p, t in ((0, 5.0), (9, 7.0), (9, 6.5), (9999, 8.0), (0, 4.0))]
+    names = [run_name(p, t, "id") for p, t in ((0, 5.0), (9, 7.0), (9, 6.5), (9999, 8.0), (0, 4.0))]
     for name in names:
         journal.offer(offers.enqueue(C, name, QueuedRun(task_definition="f:1", count=2)))
     waiting = journal.state().queue(C)
@@ -331,8 +308,6 @@ def test_queued_runs_are_in_the_order_of_priority_and_age(journal: NaiveJournal)
         journal.offer(offers.dequeue(C, names[3], one.revision))
     journal.offer(offers.dequeue(C, names[3], changed))
     assert names[3] not in journal.state().queue(C)
-    with pytest.raises(keys.NameInvalid):
-        keys.run_name(-1, 0.0, "id")
 
 
 def test_an_account_setting_is_a_principals_or_everybodys() -> None:

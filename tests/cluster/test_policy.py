@@ -219,10 +219,6 @@ SERVICE = Service(service_name="web", task_definition="web:1", desired_count=1)
         ("scheduler", PLACED),
         (
             "scheduler",
-            offers.place_for_service("prod", "web", [offers.Placing("a1", "t", TASK)], at=Revision(5)),
-        ),
-        (
-            "scheduler",
             offers.stop(
                 "prod", "a1", "t", TASK, Revision(5), code=StopCode.USER_INITIATED, reason="", now=0.0
             ),
@@ -254,7 +250,7 @@ SERVICE = Service(service_name="web", task_definition="web:1", desired_count=1)
                 "prod", "mine", "s", Slot(instance="a1", task="t"), TASK, Revision(0), at=Revision(5)
             ),
         ),
-        ("scheduler", offers.forget_slot("prod", "mine", "s", Revision(5))),
+        ("scheduler", Offer((Delete(keys.slot("prod", "mine", "s")),))),
         ("api", offers.delete_account_setting("name")),
     ],
     ids=lambda value: value.label if isinstance(value, Offer) else value,

@@ -29,9 +29,9 @@ from cluster.query import (
     show,
 )
 from cluster.query.ast import WORDS, Operator
-from cluster.query.automaton import Budget
+from cluster.query.automaton import Budget, PatternInvalid
 from cluster.query.meaning import check_of
-from cluster.query.pattern import Pattern, PatternInvalid
+from cluster.query.pattern import Pattern
 from tests.support.examples import examples
 from tests.support.work import calls_during
 

@@ -20,7 +20,7 @@ from agent.decide.resolvers import Resolvers
 from agent.dns import server, upstream
 from agent.dns.listening import Listening, parse_server
 from agent.dns.wire import read_query
-from agent.main import AgentOptions
+from agent.options import AgentOptions
 from cluster.records import NetworkMode
 from synod.local.state import free_ports
 from tests.names.world import BEYOND, JOB, MAIN, TASK, Beyond, C, World

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.journal.paxos.planted import BUGS
+from tests.released.promises import dotted_names, resolves, sources
 from tests.sim.mutants import MUTANTS
 from tests.sim_cluster.planted import BUGS as CLUSTER_BUGS
 
@@ -63,6 +64,15 @@ def test_every_file_that_a_document_names_exists(path: str) -> None:
         r"`((?:journal|tests|scripts|synod|cluster|schedulers|agent|api|docs)/[\w./-]+)`", text
     ):
         assert (ROOT / name).exists(), f"docs/{path} names {name}, which is not there"
+
+
+@pytest.mark.slow
+def test_every_python_name_in_the_manual_resolves() -> None:
+    names = dotted_names(ROOT, ["README.md", "docs/**/*.md", "docs/**/*.py", "scripts/examples/**/*.py"])
+    source = "".join(file.read_text() for _, file in sources(ROOT))
+    quoted = set(re.findall(r'"(\w+(?:\.\w+)+)', source))  # attributes, labels and the events of logs
+    assert {"journal.client.connect", "journal.recipes.lock", "journal.transact"} <= set(names)
+    assert [name for name in names if not resolves(name) and name.removesuffix(".NAME") not in quoted] == []
 
 
 def test_tutorials_and_guides_stay_short() -> None:

@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cluster import keys, offers
+from cluster import offers
 from cluster.controller.runtime import Runtime
 from cluster.ops import stop_task
 from cluster.records import ConstraintType, PlacementConstraint, QueuedRun, TaskDefinition
@@ -23,6 +23,7 @@ from schedulers.job.why import why_waiting
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, World, memory_runtime, world
 from tests.harness.sets import long
+from tests.support.cluster.records import run_name
 from tests.support.controllers import count, run_controllers
 
 pytestmark = pytest.mark.slow
@@ -54,7 +55,7 @@ async def queue(here: World, definition: TaskDefinition, count: int = 1, **facts
     """Queue a run; return its name. Runs queued later are younger."""
     await trio.sleep(0.001)
     now = trio.current_time()
-    name = keys.run_name(facts.get("priority", 0), now, f"{random.Random(now).getrandbits(32):08x}")
+    name = run_name(facts.get("priority", 0), now, f"{random.Random(now).getrandbits(32):08x}")
     run = QueuedRun(task_definition=definition.name, count=count, submitted_at=now, **facts)
     await here.journal.offer(offers.enqueue(CLUSTER, name, run))
     return name

@@ -36,7 +36,7 @@ def change_plan(patch: pytest.MonkeyPatch, change: Callable[[Plan, list[NodeId]]
 def acknowledges_what_it_has_no_room_for(patch: pytest.MonkeyPatch) -> None:
     def on_accept(self: Paxos, sender: NodeId, message: Accept) -> None:
         original(self, sender, message)
-        if self.rests and message.ballot == self.ballot:
+        if self.disk_state.rests and message.ballot == self.ballot:
             self._outbox.ack(message.ballot, message.slot)
 
     original = Paxos.on_accept

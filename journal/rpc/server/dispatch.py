@@ -143,7 +143,7 @@ class Dispatcher:
         if http1 is not None:
             http1.refusal = self._refusal
         self._unauthenticated = UnauthenticatedConnections()
-        self._pools = Connections(edge.limits.connections_max)
+        self._pools = Connections(edge.limits.direct_connections_max)
         self._ports: list[Port] = []
         self._connections: set[ServedConnection] = set()
         self._plaintext: set[ServedConnection] = set()  # those served without TLS

@@ -43,7 +43,6 @@ from journal.util.lazy import dataclass
 if TYPE_CHECKING:
     from journal.node import Node
 
-CONNECTIONS_MAX = 10_000
 
 Guard = Callable[[Caller, Method, Any], None]
 """Authorizes a decoded request before it is served. Raises ``PermissionDenied``."""
@@ -90,9 +89,7 @@ class EdgeLimits:
     """Replies that are ready together travel in one message of about this size."""
     get_bytes_max: int = 2 * 1024 * 1024
     """Total size of the keys and values in one Get."""
-    grpc_connections_max: int = CONNECTIONS_MAX
-    """Alias of ``direct_connections_max``. If both are set, the lower applies."""
-    direct_connections_max: int = CONNECTIONS_MAX
+    direct_connections_max: int = 10_000
     """Connections to ``--listen`` and ``--direct-listen`` together. A further one replaces an idle one; if
     all are busy its calls are refused. Peers and operators have reserved capacity."""
     direct_calls_max: int = 49_152
@@ -116,12 +113,6 @@ class EdgeLimits:
         counts twice as unread."""
         unread_bytes_max = max(cls().direct_unread_bytes_max, 2 * bytes_max)
         return cls(etcd_response_bytes_max=bytes_max, direct_unread_bytes_max=unread_bytes_max)
-
-    @property
-    def connections_max(self) -> int:
-        """The connection limit in effect: the lower of those of its two aliases that are set."""
-        named = {self.grpc_connections_max, self.direct_connections_max} - {CONNECTIONS_MAX}
-        return min(named, default=CONNECTIONS_MAX)
 
     def validate(self) -> None:
         """Raise ``ValueError`` if a limit is not positive, or cannot be met."""

@@ -45,7 +45,7 @@ class GrpcioPort(grpc.GenericRpcHandler):
             options=server_options(
                 dispatcher.request_bytes_max,
                 dispatcher.streams_max,
-                sockets_max(limits.connections_max),
+                sockets_max(limits.direct_connections_max),
                 limits.direct_calls_max,
             ),
         )

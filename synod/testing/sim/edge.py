@@ -345,7 +345,7 @@ class BalancedConnection:
         hosts = list(world.hosts.values())
         if world.options.fill_disks_s and world.now >= self._checked_at + HEALTH_CHECK_S:
             self._checked_at = world.now
-            self._resting = [host for host in hosts if host.node and host.node.parts.core.rests]
+            self._resting = [host for host in hosts if host.node and host.node.parts.core.disk_state.rests]
         hosts = [host for host in hosts if host.is_up and host not in self._resting] or hosts
         host = hosts[(self._place + int(world.now / BALANCED_S)) % len(hosts)]
         if host.number not in self._connections:

@@ -14,6 +14,7 @@ from io import BytesIO
 import pytest
 import trio
 
+from agent.assembly import registration_of
 from agent.client.ask import Agents
 from agent.client.bulk import Remote
 from agent.client.reach import AgentAway
@@ -22,7 +23,7 @@ from agent.directories.archives import pack
 from agent.directories.client import download
 from agent.directories.model import Archive, ArchiveRequest, Content, Source
 from agent.logs.lines import Lines
-from agent.main import AgentOptions, registration_of
+from agent.options import AgentOptions
 from agent.store.blobs import hashed
 from agent.store.client import put
 from agent.store.manifest import Manifest, StoreError

@@ -20,8 +20,8 @@ from agent.decide.volumes import Unfit
 from agent.docker import Pull, answers
 from agent.docker import api as docker_api
 from agent.docker import spec as docker_spec
-from agent.docker.runtime import REFUSALS_MAX
 from agent.docker.spec import Image
+from agent.docker.starting import REFUSALS_MAX
 from agent.host import oom_log
 from agent.host.cgroups import Cgroups, remove_group
 from agent.supervision.reasons import OUT_OF_MEMORY

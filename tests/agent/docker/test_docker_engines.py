@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 from agent.docker import spec
 from agent.docker.api import DockerApi, DockerRefused
 from agent.host.folder import AgentFolder
-from agent.main import AgentOptions, RuntimeKind
+from agent.options import AgentOptions, RuntimeKind
 from agent.runtimes import open_runtimes
 from journal.program.logs import get_logger
 from tests.support.agent.docker import of_task

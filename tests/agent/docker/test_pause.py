@@ -13,7 +13,7 @@ from agent.decide.model import LocalTask, Phase
 from agent.decide.volumes import Unfit
 from agent.docker import spec
 from agent.docker.pause import program
-from agent.docker.runtime import stop_all
+from agent.docker.stopping import stop_all
 from cluster.records import LinuxParameters, SystemControl
 from tests.dockerd import Dockerd
 from tests.support.agent.docker import Host, host, of_task

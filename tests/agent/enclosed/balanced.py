@@ -12,7 +12,7 @@ import pytest
 
 from balancer.haproxy import Haproxy
 from cluster.records.balancing import IDLE_ATTRIBUTE
-from synod.chaos.control import steady
+from synod.chaos.invariants import steady
 from synod.chaos.traffic import Load, Route
 from synod.local import LocalCluster
 from synod.local.aws import client

@@ -24,7 +24,7 @@ from agent.decide.subnets import OF_AUTO
 from agent.docker.api import DockerApi
 from agent.docker.bridges import NETWORK, Bridges, engine_id
 from agent.net.network import NOTE
-from agent.supervisor import join_network
+from agent.supervision.isolation import join_network
 from cluster import offers
 from cluster.feed import ClusterFeed, follow
 from cluster.ops import stop_task

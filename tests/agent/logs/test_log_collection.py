@@ -21,8 +21,8 @@ from agent.logs.lines import LINE_BYTES_MAX, NO_ROOM, OVERFLOWED, Wanted
 from agent.logs.store import DROPPED, Store
 from agent.process.spec import LogLimits
 from agent.supervision.container import write_end
+from agent.supervision.output import Log
 from agent.supervision.redo import RedoLog
-from agent.supervisor import Log
 from cluster.records.logs import DAY_MS, GroupRules
 from tests.dockerd import Dockerd
 from tests.harness.sets import in_ci, long

@@ -9,7 +9,8 @@ import pytest
 
 from agent.logs.lines import LINE_BYTES_MAX, Line
 from agent.logs.multiline import DATETIME, OPEN_MS, PATTERN, Joiner, pattern_of
-from cluster.query.pattern import Pattern, PatternInvalid
+from cluster.query.automaton import PatternInvalid
+from cluster.query.pattern import Pattern
 from cluster.query.search import Search
 from tests.harness.sets import long
 

@@ -11,8 +11,8 @@ import pytest
 
 from agent.decide.model import Phase
 from agent.mesos.sandbox import IN_CONTAINER
-from agent.process.files import read_json
 from agent.process.spec import LogLimits
+from agent.supervision.state import read_json
 from cluster.records import KeyValue, NetworkMode, PortMapping, Protocol
 from cluster.records.tasks import FrameworkTask
 from tests.harness.sets import long

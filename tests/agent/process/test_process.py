@@ -19,8 +19,7 @@ from agent.decide.model import STOPPED_BEFORE_START, ContainerState, Phase
 from agent.host.folder import log_files
 from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
-from agent.supervision.state import TERMINATED, read_json
-from agent.supervisor import start_time
+from agent.supervision.state import TERMINATED, read_json, start_time
 from cluster.records import KeyValue
 from tests.support.agent.processes import DEADLINE_S, Machine, ended, local_task, started, until_logged
 from tests.support.agent.processes import machine as machine

@@ -28,7 +28,8 @@ from agent.net import ports
 from agent.process import ProcessRuntime
 from agent.process.runtime import run_beside
 from agent.process.spec import LogLimits, bind_ports, log_limits, resolve_user
-from agent.supervisor import Log, start_time
+from agent.supervision.output import Log
+from agent.supervision.state import start_time
 from cluster.records import (
     HealthCheck,
     HealthStatus,

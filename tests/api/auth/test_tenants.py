@@ -18,7 +18,7 @@ from botocore.awsrequest import AWSRequest
 from api import commands
 from api.auth.policy import tenants
 from api.services import SERVICES
-from cluster import keys, offers
+from cluster import offers
 from cluster.records import QueuedRun
 from journal.offers import prefix_range
 from synod.jobs.file import read_job
@@ -27,6 +27,7 @@ from tests.api.auth.test_matrix_routes import REFUSED, of_commands
 from tests.support.api.blox_requests import of_blox
 from tests.support.api.callers import arn, call_of, model_of, sample, signed_by
 from tests.support.api.tenants import read, shared_cluster
+from tests.support.cluster.records import run_name
 
 ECS_FOR_TENANTS = r"""
     (Run|Start|Stop)Task | (Describe|List)(Tasks|Services|Clusters|ContainerInstances) | .*TaskProtection
@@ -81,7 +82,7 @@ async def work_of(it, owner, caller):
     batch = (await it.aws(caller, "batch:SubmitJob", **submitted))["jobId"]
     await it.define(f"{owner}-large", container={"cpu": 9999})
     run = QueuedRun(task_definition=f"{owner}-large:1", count=1, owner=f"of-{owner}", team=task.task.team)
-    await it.here.journal.offer(offers.enqueue(CLUSTER, queued := keys.run_name(0, 0, task.id[:8]), run))
+    await it.here.journal.offer(offers.enqueue(CLUSTER, queued := run_name(0, 0, task.id[:8]), run))
     await trio.sleep(60)  # until nothing changes by itself
     deployment = it.state.service(CLUSTER, name).service.primary.id.rpartition("/")[2]
     ids = {view.id for view in it.state.tasks(CLUSTER)} - before

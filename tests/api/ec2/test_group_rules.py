@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from api.ec2.rules import RULES_MAX
-from cluster import keys, offers
+from cluster import offers
 from cluster.kinds import Kind
 from cluster.records import QueuedRun, Task
 from cluster.records.vpcs import DEFAULT_GROUP
@@ -14,6 +14,7 @@ from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.ec2 import allow, code, listed, new_group, new_network, tcp
 from tests.support.api.unenforced import accept
+from tests.support.cluster.records import run_name
 
 
 async def test_a_rule_is_the_same_in_every_form(tmp_path, autojump_clock):
@@ -120,7 +121,7 @@ async def test_a_task_that_waits_for_a_machine_holds_its_group(tmp_path, autojum
             network_configuration={"awsvpcConfiguration": {"securityGroups": [group]}},
         )
         run = QueuedRun(task_definition="f:1", count=1, task=task)
-        await here.journal.offer(offers.enqueue("c", keys.run_name(0, 0, "a"), run))
+        await here.journal.offer(offers.enqueue("c", run_name(0, 0, "a"), run))
         with pytest.raises(Failed, match="in use by a waiting task"):
             await ec2("DeleteSecurityGroup", GroupId=group)
 

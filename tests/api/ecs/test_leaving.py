@@ -13,12 +13,12 @@ import trio
 from trio.testing import MockClock
 
 from agent.decide.model import Phase
+from api.aws.errors import ApiError
 from api.core.calls import Api
 from api.core.live import LiveState
 from api.core.settings import ApiSettings
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
-from api.ecs.errors import ApiError
 from api.ecs.instances import deregister_container_instance
 from api.ecs.sweep import GIVEN_UP_S, outlived
 from cluster.feed import share

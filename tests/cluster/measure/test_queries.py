@@ -9,8 +9,9 @@ from contextlib import suppress
 import pytest
 
 from cluster.measure import calculation, queries
+from cluster.measure.formula import QueryInvalid
 from cluster.measure.model import Point, Series, in_periods
-from cluster.measure.queries import Answers, QueryInvalid, answer, problem
+from cluster.measure.queries import Answers, answer, problem
 from cluster.measure.reader import Reader
 from cluster.records.metrics import Metric, MetricQuery
 

@@ -40,7 +40,7 @@ async def _learned_at_most(monkeypatch: pytest.MonkeyPatch) -> int:
         await cluster.start(late)
         node = cluster.nodes[late]
         node.parts.folding.work_max = 1
-        await cluster.until(lambda: node.parts.core.reached)  # its start record is durable
+        await cluster.until(lambda: node.parts.core._positions)  # its start record is durable
         peak = 0
 
         def fold(now: float) -> None:

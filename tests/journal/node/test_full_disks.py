@@ -125,7 +125,7 @@ async def rest(cluster: Cluster, number: int, *, free: int = RESERVE // 3) -> No
     """Fill the disk of node ``number``, and wait until it stops storing entries."""
     node = cluster.nodes[number]
     set_free_bytes(storage_of(cluster, number), free)
-    await cluster.until(lambda: node.parts.core.rests)
+    await cluster.until(lambda: node.parts.core.disk_state.rests)
     await trio.sleep(0.5)
     return node
 
@@ -157,7 +157,7 @@ async def test_cluster_continues_without_a_full_node_which_catches_up_later(
         assert ("disk_full", "disk full: fault tolerance is reduced", False) in node.status().alarms
         assert [(alarm.name, alarm.is_about_peer) for alarm in leader.alarms()] == [("disk_full", True)]
         await write(leader, 30, 8_000)
-        assert node.parts.core.rests and (storage.free_bytes() or 0) > RESERVE / 4
+        assert node.parts.core.disk_state.rests and (storage.free_bytes() or 0) > RESERVE / 4
         assert "disk full" in node.not_ready() and all(alarm.name != "catching_up" for alarm in node.alarms())
         if by_snapshot:
             leader.compact(leader.space.revision, lambda _result: None)
@@ -307,7 +307,7 @@ async def test_nodes_elect_a_leader_even_if_all_are_too_full_to_store_entries(au
             await cluster.kill(number)
             set_free_bytes(storage_of(cluster, number), RESERVE // 3)
         await cluster.start()
-        assert all(node.parts.core.rests for node in cluster.nodes.values())
+        assert all(node.parts.core.disk_state.rests for node in cluster.nodes.values())
         with trio.fail_after(20):
             await submit(await cluster.leader(), Offer((Delete(b"key 1"),)))
 
@@ -365,9 +365,9 @@ async def test_node_stops_storing_entries_before_writes_waiting_for_disk_space_e
         node = cluster.nodes[followers(cluster, await cluster.leader())[0]]
         leader = await hold_back(cluster, node.config.node)
         await trio.sleep(1)
-        assert not node.parts.core.rests
+        assert not node.parts.core.disk_state.rests
         await write(leader, 10, 5_000)
-        assert node.parts.core.rests and not node.parts.care.is_full
+        assert node.parts.core.disk_state.rests and not node.parts.care.is_full
 
 
 async def test_membership_change_and_transfer_do_not_rely_on_a_node_too_full_to_store_entries(

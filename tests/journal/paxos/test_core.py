@@ -9,7 +9,7 @@ import pytest
 
 from journal.entries import KIND_MEMBERSHIP
 from journal.errors import ProtocolViolation
-from journal.paxos.config import DiskState, PaxosConfig, Recovered, Role
+from journal.paxos.config import PaxosConfig, Recovered, Role
 from journal.paxos.core import Paxos
 from journal.paxos.membership import Membership
 from journal.paxos.messages import (
@@ -111,15 +111,6 @@ def test_tick_checks_the_invariants() -> None:
     paxos.leader = NodeId(2)
     with pytest.raises(AssertionError, match="is followed"):
         paxos.tick(0.0)
-
-
-def test_legacy_paxos_attributes_share_their_state_with_the_methods_that_replaced_them() -> None:
-    paxos = Cluster(3)[1]
-    paxos.full, paxos.compact_to, paxos.sated = True, 7, True
-    assert paxos.disk_state == DiskState(full=True, compact_to=7) and paxos.is_backlogged
-    paxos.note_applied(Slot(3), is_backlogged=False)
-    paxos.abstain(True)
-    assert (paxos.durable, paxos.sated, paxos.abstains, paxos.rests) == (3, False, True, False)
 
 
 def test_malformed_membership_cannot_be_proposed() -> None:

@@ -137,7 +137,7 @@ def test_install_adopts_the_snapshots_memberships() -> None:
 
 def test_node_set_to_abstain_still_votes_but_never_campaigns() -> None:
     cluster = Cluster(3)
-    cluster[3].abstains = True
+    cluster[3].abstain(True)
     for _ in range(3):
         cluster.now += 10
         cluster.hosts[3].tick()
@@ -147,7 +147,7 @@ def test_node_set_to_abstain_still_votes_but_never_campaigns() -> None:
     assert cluster.elect() == 1, "with the vote of node 3"
     with pytest.raises(AssertionError, match="did not take over"):
         cluster.elect(3)
-    cluster[3].abstains = False
+    cluster[3].abstain(False)
     cluster.elect(3)
 
 

@@ -77,7 +77,7 @@ def test_election_does_not_time_out_while_a_long_promise_arrives_in_parts():
     cluster.talk(1, 2, kinds=(Accept,))
     cluster.hosts[1].crash()
     cluster.lose()
-    cluster[2].abstains = True
+    cluster[2].abstain(True)
     cluster.delay_s = (0.15, 0.15)
     assert cluster.elect(seconds=15) == 3
     assert cluster[3].ballot.round == 2 and count(cluster, Prepare) >= 20
@@ -142,7 +142,8 @@ def test_pending_catch_up_request_is_resent_to_a_new_leader_immediately():
 def test_check_quorum_timeout_grows_with_the_bytes_in_flight(size, leaders):
     cluster = Cluster(3)
     cluster.elect(1)
-    cluster[2].abstains = cluster[3].abstains = True
+    cluster[2].abstain(True)
+    cluster[3].abstain(True)
     cluster.isolate(1)
     cluster.hosts[1].propose(b"x" * size)
     cluster.run(cluster[1].config.election_timeout_s + 0.5)
@@ -173,7 +174,7 @@ def test_lagging_new_leader_waits_long_enough_for_a_large_catch_up_response():
     cluster.hosts[1].crash()
     cluster.heal()
     lose_always(cluster, Learned, to=3)
-    cluster[2].abstains = True
+    cluster[2].abstain(True)
     assert cluster.run(5, until=lambda: cluster.leaders() == [3])
     ballot = cluster[3].ballot
     cluster.run(cluster[3].config.election_timeout_s + 0.8)
@@ -216,7 +217,8 @@ def test_check_quorum_allows_for_tcp_stalls_on_high_latency_links():
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run(0.5)
-    cluster[2].abstains = cluster[3].abstains = True
+    cluster[2].abstain(True)
+    cluster[3].abstain(True)
     cluster[1].note_round_trips({2: 0.3, 3: 0.3})
     cluster.isolate(1)
     cluster.run(2 * cluster[1].config.election_timeout_s)
@@ -226,7 +228,8 @@ def test_check_quorum_allows_for_tcp_stalls_on_high_latency_links():
 def test_leader_that_lost_its_quorum_delays_its_next_election():
     cluster = Cluster(3)
     cluster.elect(1)
-    cluster[2].abstains = cluster[3].abstains = True
+    cluster[2].abstain(True)
+    cluster[3].abstain(True)
     lose_always(cluster, HeartbeatReply, to=1)
     cluster[1].note_round_trips({2: 0.3, 3: 0.3})
     assert cluster.run(10, until=lambda: not cluster.leaders())

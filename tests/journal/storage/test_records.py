@@ -41,7 +41,6 @@ def test_each_record_type_has_its_own_one_byte_key_prefix() -> None:
     families = {
         name: value for name, value in vars(records).items() if name.isupper() and type(value) is bytes
     }
-    del families["PROMISED_AGAIN"], families["MEMBERSHIP_AGAIN"]  # aliases, from journal.moved
     assert families.pop("SUMMARIZED") == records.number_key(records.SUMMARY, 0)
     assert len(families) >= 13
     assert len(set(families.values())) == len(families), families

@@ -16,6 +16,7 @@ from schedulers.placement import Request, need_of, place
 from schedulers.schedule.controller import ScheduleController
 from scripts.replay.virtual import GRACE_S
 from tests.harness.sets import in_ci
+from tests.support.cluster.records import run_name
 from tests.support.schedulers.jobs import SLOT, C, Copy, World
 
 
@@ -105,7 +106,7 @@ def test_three_owners_share_a_machine_that_empties(seed, one_is_stored):
     for owner in ("ann", "bob", "eve"):
         if one_is_stored and owner == "bob":
             run = tasks(world, 128, 20, started_by=owner, submitted_at=world.now)
-            world.must(offers.enqueue(C, keys.run_name(0, world.now, "0"), run))
+            world.must(offers.enqueue(C, run_name(0, world.now, "0"), run))
         else:
             queue(world, owner, 128, 20, started_by=owner)
         world.run(1)
@@ -153,7 +154,7 @@ def test_an_open_run_meets_the_next_one_as_its_schedule_says(overlap, kind):
     schedule(world, overlap=overlap, **{"job": job} if kind == "job" else {"run": tasks(world)})
     if kind == "stored":  # as a scheduler of an earlier release starts it
         world.now += 60
-        name, queued = keys.due_name(world.now), keys.run_name(0, world.now, "0")
+        name, queued = keys.due_name(world.now), run_name(0, world.now, "0")
         started = ScheduledRun(due_at=world.now, state=RunState.STARTED, queued=queued, count=1)
         view, progress = world.state.schedule(C, "s"), ScheduleProgress(through=world.now, open=(name,))
         enqueue = offers.enqueue(C, queued, tasks(world))

@@ -9,7 +9,7 @@ import structlog
 
 from agent.logs.files import read
 from agent.logs.lines import Line, Lines, Wanted
-from agent.supervisor import Log
+from agent.supervision.output import Log
 
 LOG = structlog.get_logger()
 

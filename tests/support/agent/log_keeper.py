@@ -16,7 +16,7 @@ from agent.logs.collect import Source
 from agent.logs.keeper import LogKeeper
 from agent.logs.lines import Wanted
 from agent.logs.retention import Limits
-from agent.supervisor import Spool
+from agent.supervision.output import Spool
 from cluster.records import LogConfiguration
 from cluster.records.logs import GroupRules
 from tests.support.agent.log_files import Wrote

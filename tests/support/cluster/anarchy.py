@@ -24,7 +24,7 @@ from cluster.records import (
 )
 from cluster.records.transitions import IllegalTransition
 from cluster.state import ClusterState, InstanceView, TaskView
-from journal.offers import LeaseRevoke, Offer
+from journal.offers import LeaseRevoke, Offer, prefix_range
 from journal.types import Revision
 from tests.cluster.naive import NaiveJournal, Refused
 
@@ -131,8 +131,12 @@ class Anarchy:
         for _ in range(self.rng.randint(1, missing)):
             self.tasks += 1
             task = replace(self.some_task_record(f"service:{SERVICE}"), started_by="ecs-svc/1")
-            placings.append(offers.Placing(self.rng.choice(views).id, f"t{self.tasks}", task))
-        self.offer(offers.place_for_service(CLUSTER, SERVICE, placings, at=state.revision))
+            where = self.rng.choice(views).id
+            placings.append(offers.place(CLUSTER, where, f"t{self.tasks}", task, at=state.revision))
+        counted = Offer(
+            (), ranges=(prefix_range(keys.service_tasks_of(CLUSTER, SERVICE)),), at=state.revision
+        )
+        self.offer(offers.together(*placings, counted))
 
     def abandon(self) -> None:
         state = self.rng.choice(self.states[-2:])

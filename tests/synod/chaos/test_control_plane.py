@@ -16,7 +16,8 @@ from cluster.records import ConstraintType, LastStatus, PlacementConstraint, Sto
 from journal.commits import Commit
 from schedulers.service import zones
 from synod.chaos import control, kills
-from synod.chaos.control import WEB_TASKS, Broken, ControlChaos, Report, check_history, check_requests
+from synod.chaos.control import ControlChaos, Report
+from synod.chaos.invariants import WEB_TASKS, Broken, check_history, check_requests
 from synod.chaos.traffic import Outcome, Route
 from synod.chaos.zones import REASON, ZONE
 from tests.harness.sets import in_ci

@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 
 from synod.local import LocalCluster
-from synod.local.cluster import LocalClusterError, NoCluster, NotReady, PortInUse
 from synod.local.processes import ProcessRef
+from synod.local.state import LocalClusterError, NoCluster, NotReady, PortInUse
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod, synod_alone, synod_process
 

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from synod.chaos.control import steady
+from synod.chaos.invariants import steady
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.aws import client

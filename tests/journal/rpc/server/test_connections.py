@@ -86,8 +86,8 @@ def test_peers_and_operators_have_reserved_connections(tmp_path):
 
 
 @guest
-async def test_grpc_connections_max_also_limits_the_connections():
-    async with served(edge=EdgeLimits(grpc_connections_max=1)) as here:
+async def test_direct_connections_max_limits_the_main_port():
+    async with served(edge=EdgeLimits(direct_connections_max=1)) as here:
         first, second = plaintext_channel(here.endpoint), plaintext_channel(here.endpoint)
         watch = await keep_busy(first)
         assert (
