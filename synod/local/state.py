@@ -166,7 +166,7 @@ class State:
     http_ports: dict[str, int] = field(default_factory=dict)
     """Where each process that is no node serves its metrics on this machine, by its name."""
     rejoin: str = ""
-    """As what a node comes back by itself whose data is lost (``rejoin_plan.REJOIN_MODES``); "": not at all."""
+    """How a node that has lost its data rejoins (``rejoin_plan.REJOIN_MODES``), or "" if it does not."""
     tls: str = ""
     """Whom its processes hear: off, local or require. "": off, in a plan from before there was a choice."""
     transport: str = ""
