@@ -1,4 +1,4 @@
-"""The wheel, a git URL and the .run file each run the README.
+"""The wheel, a git URL and the .run file each run the README, and so do the lower bounds of the requirements.
 
 Each is installed in ``/opt/synod``, as the manual says, but the test has its own ``/opt``.
 """
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.pythons import BUILDER, INTERPRETER, PROJECT, VERSION, WHEELS
+from tests.hosts.pythons import BUILDER, INTERPRETER, LOWEST_TO_RUN, LOWEST_WHEELS, PROJECT, VERSION, WHEELS
 from tests.support.readme import ROOT, follow, recipe
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
@@ -57,11 +57,14 @@ def sources(tmp_path_factory):
     folder = tmp_path_factory.mktemp("dist")
     output(BUILDER, ROOT / "scripts/dist.py", folder)
     [wheel], [installer] = folder.glob("*.whl"), folder.glob("*.run")
-    return {"wheel": wheel, "git": f"git+{ROOT.as_uri()}", "run": installer}
+    git = f"git+{ROOT.as_uri()}"
+    return {"wheel": wheel, "git": git, "run": installer, "lowest": git}  # pip builds from a git URL
 
 
-@pytest.mark.parametrize("kind", ["wheel", "git", "run"])
-def test_an_installation_follows_the_readme(kind, sources, docker, tmp_path):
+@pytest.mark.parametrize("kind", ["wheel", "git", "run", "lowest"])
+def test_an_installation_follows_the_readme(kind, sources, docker, tmp_path, monkeypatch):
+    if kind == "lowest":
+        monkeypatch.setenv("PIP_FIND_LINKS", LOWEST_WHEELS.as_uri())
     for name in ("opt", "bin", "home"):
         (tmp_path / name).mkdir()
     mounts = 'mount --bind "$0/opt" /opt && mount --bind "$0/bin" /usr/local/bin && exec "$@"'
@@ -85,7 +88,13 @@ def test_an_installation_follows_the_readme(kind, sources, docker, tmp_path):
     chaos = [*recipe("chaos", venv), "--minutes=0.2", "--seed=1", f"--dir={tmp_path}/chaos"]
     assert "PASSED" in output(*inside, *chaos)
 
-    if kind == "wheel":
-        output(*inside, f"{venv}/bin/pip", "install", f"{sources[kind]}[testing]")
+    if kind in ("wheel", "lowest"):
+        output(*inside, f"{venv}/bin/pip", "install", "synod[testing]")
         (tests := tmp_path / "home/test_own.py").write_text(OWN_TEST)
-        assert "1 passed" in output(*inside, f"{venv}/bin/pytest", "-Werror", tests)
+        for transport in ("builtin", "grpcio"):
+            command = ["env", f"SYNOD_TRANSPORT={transport}", f"{venv}/bin/pytest", "-Werror", tests]
+            assert "1 passed" in output(*inside, *command)
+    if kind == "lowest":
+        assert "Would install" not in output(
+            *inside, f"{venv}/bin/pip", "install", "--dry-run", *LOWEST_TO_RUN
+        )
