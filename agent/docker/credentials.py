@@ -20,6 +20,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.docker.spec import DOCKER_HUB
+from journal.util.text import decode_text
 
 HELPER_S_MAX = 30.0
 """How long a credential helper may take: some ask a service far away."""
@@ -88,7 +89,7 @@ def read_config(path: Path | None = None) -> Mapping[str, Any]:
     try:
         if path is None:
             path = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker") / "config.json"
-        found = json.loads(path.read_text("utf-8"))
+        found = json.loads(decode_text(path.read_bytes()))
     except OSError, ValueError, RuntimeError:
         return {}
     return found if isinstance(found, dict) else {}

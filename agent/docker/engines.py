@@ -14,6 +14,7 @@ import trio
 
 from agent.docker.api import DockerApi
 from journal.util.lazy import dataclass
+from journal.util.text import decode_text
 
 OPEN_FILES = 65_535
 """As on Fargate."""
@@ -106,7 +107,7 @@ def cdi_gpus(directories: Iterable[str]) -> Iterator[str]:
             import yaml  # few machines have such a file
 
             with suppress(OSError, ValueError, KeyError, TypeError, yaml.YAMLError):
-                if (spec := yaml.safe_load(path.read_bytes()))["kind"] == NVIDIA:
+                if (spec := yaml.safe_load(decode_text(path.read_bytes())))["kind"] == NVIDIA:
                     yield from (str(device["name"]) for device in spec["devices"])
 
 

@@ -37,6 +37,7 @@ from cluster.secrets.references import (
 from journal.client import Journal
 from journal.errors import JournalError, PermissionDenied, VaultClosed
 from journal.util.lazy import dataclass
+from journal.util.text import decode_text
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 LOGIN_S_MAX: Final = 3.0
@@ -116,11 +117,9 @@ class Giver:
             raise SecretMissing(f"{why}: {error.strerror}") from None
         if len(data) > FILE_BYTES_MAX:
             raise SecretMissing(f"{why}: it is over {FILE_BYTES_MAX} bytes")
-        if b"\0" in data:  # UTF-16, most likely
-            raise SecretMissing(f"{why}: it is not UTF-8")
         try:
-            return data.decode("utf-8-sig")
-        except UnicodeDecodeError:
+            return decode_text(data)
+        except ValueError:
             raise SecretMissing(f"{why}: it is not UTF-8") from None
 
 

@@ -37,6 +37,7 @@ from cluster.ops import ClusterError
 from journal.errors import JournalError
 from journal.http import Reply
 from journal.security.access import Access
+from journal.util.text import decode_text
 
 RUNNING_MAX = 512
 RUNNING_OF_USER_MAX = 64
@@ -89,10 +90,11 @@ def _parse(visit: Visit) -> tuple[str, str, Json]:
     service, _, operation = request.path.removeprefix(PATH).partition("/")
     wire.require_method(visit, *(("GET", "POST") if operation.startswith(READS) else ("POST",)))
     with suppress(ValueError, RecursionError):
-        params = json.loads(request.query.get("params", "{}") if request.method == "GET" else request.body)
+        text = request.query.get("params", "{}") if request.method == "GET" else decode_text(request.body)
+        params = json.loads(text)
         if isinstance(params, dict):
             return service, operation, params
-    raise malformed("The parameters must be a JSON object.")
+    raise malformed("The parameters must be a JSON object, in UTF-8.")
 
 
 def _failure(visit: Visit, error: BaseException) -> Json:

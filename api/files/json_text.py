@@ -1,4 +1,4 @@
-"""JSON as people write it into files: in any Unicode encoding, and perhaps several documents in a row. PURE.
+"""JSON as people write it into files: in UTF-8, and perhaps several documents in a row. PURE.
 
 What ``json`` would let pass silently is refused: a name that an object has twice, and ``NaN``.
 """
@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from journal.util.text import printable
+from journal.util.text import decode_text, printable
 
 _NOT_SPACE = re.compile(r"\S|\Z")
 
@@ -20,14 +20,12 @@ class InputInvalid(ValueError):
     """A file cannot be used; the message names the file and the place."""
 
 
-def decode(data: bytes, source: str) -> str:
-    """Return the text of a file in UTF-8, 16 or 32, without its byte-order mark. Raises ``InputInvalid``."""
-    encoding = json.detect_encoding(data)
+def decode(data: bytes, source: str, errors: str = "strict") -> str:
+    """Return the text of a file in UTF-8, without its byte-order mark. Raises ``InputInvalid``."""
     try:
-        return data.decode("utf-8" if encoding == "utf-8-sig" else encoding).removeprefix("\ufeff")
-    except UnicodeDecodeError as error:
-        why = f"byte {error.start} is not {error.encoding.upper()} text: save the file as UTF-8"
-        raise InputInvalid(f"{source}: {why}") from None
+        return decode_text(data, errors)
+    except ValueError as error:
+        raise InputInvalid(f"{source}: {error}: save the file as UTF-8") from None
 
 
 def read_json(text: str, source: str, number: Callable[[str], Any] | None = None) -> list[tuple[int, Any]]:

@@ -1,4 +1,4 @@
-"""Files of JSON or YAML, in any encoding and with any line ends, as plain values. PURE.
+"""Files of JSON or YAML, in UTF-8 and with any line ends, as plain values. PURE.
 
 A number stays the text that was written: what it means is known only where it stands. An image's tag 1.10 is
 no number, and the ports 22:22 are no time of day, which YAML 1.1 would make of them.
@@ -127,11 +127,11 @@ class _Level:
         return join(self.where, self.name)
 
 
-def text_of(data: bytes, source: str) -> str:
-    """Return the text of a file in UTF-8, 16 or 32, without its byte-order mark. Raises ``InputInvalid``."""
+def text_of(data: bytes, source: str, errors: str = "strict") -> str:
+    """Return the text of a file in UTF-8, without its byte-order mark. Raises ``InputInvalid``."""
     if len(data) > FILE_BYTES_MAX:
         raise InputInvalid(f"{source}: it has more than {FILE_BYTES_MAX >> 20} MiB")
-    return decode(data, source)
+    return decode(data, source, errors)
 
 
 def _is_too_deep(value: Any) -> bool:

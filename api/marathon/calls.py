@@ -23,6 +23,7 @@ from cluster.state import ClusterState
 from journal.http import Reply
 from journal.offers import Offer
 from journal.util.lazy import dataclass
+from journal.util.text import decode_text
 
 BODY_BYTES_MAX = 256 * 1024
 """An offer has each app twice: as a version, and as a task definition."""
@@ -104,7 +105,7 @@ class Asked:
         if len(body) > BODY_BYTES_MAX:
             raise ApiError("TooLarge", f"The body has more than {BODY_BYTES_MAX} bytes.", status=413)
         try:
-            return json.loads(body, object_pairs_hook=_without_duplicates)
+            return json.loads(decode_text(body), object_pairs_hook=_without_duplicates)
         except RecursionError:
             raise bad_request("Invalid JSON: it is nested too deeply") from None
         except ValueError as error:

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from journal.util.lazy import dataclass
+from journal.util.text import decode_text
 
 Json = dict[str, Any]
 
@@ -134,7 +135,7 @@ class Message:
 def parse(body: bytes | str, depth: int = DEPTH_MAX) -> Message:
     """Read a call, or a message that was stored. Raises ``Invalid``."""
     try:
-        value = json.loads(body)
+        value = json.loads(body if isinstance(body, str) else decode_text(body))
     except (ValueError, RecursionError) as error:
         raise Invalid(f"the body is not valid JSON: {str(error)[:200]}") from None
     if not isinstance(value, dict):

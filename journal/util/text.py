@@ -1,4 +1,4 @@
-"""Escaping of user-supplied text for safe display in a terminal. PURE."""
+"""Decoding of user-supplied text, and its escaping for safe display in a terminal. PURE."""
 
 from __future__ import annotations
 
@@ -6,6 +6,20 @@ import unicodedata
 
 _JOINERS = "\u200c\u200d"
 """Zero-width joiners and non-joiners. They occur in Persian words and many emoji, and are harmless."""
+
+
+def decode_text(data: bytes, errors: str = "strict") -> str:
+    """Return UTF-8 as text, without its byte-order mark. Raises ``ValueError``, which names the byte.
+
+    A NUL is refused too: UTF-16 without a byte-order mark is often valid UTF-8, but is full of them.
+    Pass the result to ``json`` and ``yaml``, which would guess the encoding of bytes.
+    """
+    if (position := data.find(b"\0")) < 0:
+        try:
+            return data.decode("utf-8-sig", errors)
+        except UnicodeDecodeError as error:  # it counts from after the byte-order mark
+            position = len(data) - len(error.object) + error.start
+    raise ValueError(f"byte {position} is not UTF-8 text")
 
 
 def plural(count: int, noun: str) -> str:

@@ -21,7 +21,7 @@ import trio
 from cluster.codec import RecordInvalid
 from cluster.kinds import NAME
 from cluster.records.providers import Provider
-from journal.util.text import printable
+from journal.util.text import decode_text, printable
 
 PROVIDER_OUTPUT_BYTES_MAX: Final = 1 << 20
 """What one call of a provider program may print."""
@@ -129,7 +129,7 @@ def read_description(output: bytes) -> Provider:
     if not output.strip():
         raise ProviderFailed(f"describe printed nothing; {_EXAMPLE}")
     try:
-        fields = json.loads(output)
+        fields = json.loads(decode_text(output))
         described = Provider.from_map(fields)
         described.pack()
     except RecordInvalid as error:
@@ -145,8 +145,12 @@ def read_description(output: bytes) -> Provider:
 
 def read_machines(output: bytes) -> set[tuple[str, str]]:
     """Return the cluster and name of each machine that ``list`` printed. Raises ``ProviderFailed``."""
+    try:
+        lines = decode_text(output).split("\n")
+    except ValueError as error:
+        raise ProviderFailed(f"list: {error}") from None
     machines = set()
-    for number, line in enumerate(output.decode("utf-8-sig", "replace").split("\n"), 1):
+    for number, line in enumerate(lines, 1):
         match line.split():
             case []:
                 pass

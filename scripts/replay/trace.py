@@ -118,6 +118,8 @@ def _rows(path: Path) -> Iterator[tuple[str, dict[str, float]]]:
         with opener(path, "rt", encoding="utf-8-sig", newline="") as text:
             reader = csv.reader(text)
             header = [name.strip().lower() for name in next(reader, [])]
+            if "\0" in "".join(header):  # UTF-16 without a byte-order mark
+                raise UnicodeError
             if missing := [name for name in _COLUMNS if header.count(name) != 1]:
                 raise TraceInvalid(f"{path}, line 1: expected one column each named {', '.join(missing)}")
             for fields in filter(None, reader):
@@ -126,7 +128,7 @@ def _rows(path: Path) -> Iterator[tuple[str, dict[str, float]]]:
                     raise TraceInvalid(f"{where}: expected {len(header)} fields, got {len(fields)}")
                 row = dict(zip(header, fields, strict=True))
                 yield where, {name: _number(where, name, row[name]) for name in _COLUMNS}
-    except UnicodeDecodeError:
+    except UnicodeError:
         raise TraceInvalid(f"{path}: expected CSV in UTF-8, gzipped or not") from None
     except (OSError, EOFError, zlib.error, csv.Error) as error:
         raise TraceInvalid(f"{path}: {getattr(error, 'strerror', None) or error}") from None

@@ -16,8 +16,8 @@ import click
 
 from journal.security.access import Access, find_access
 from journal.util.files import exists
-from journal.util.text import printable
-from synod.cli.failures import CommandFailed, misuse, unavailable, unwrap
+from journal.util.text import decode_text, printable
+from synod.cli.failures import CommandFailed, misuse, unavailable, unwrap, validating
 from synod.cli.options import (
     cluster_id_option,
     cluster_name_option,
@@ -329,6 +329,13 @@ def read_input(file: str, bytes_max: int = -1) -> tuple[bytes, str]:
             return stream.read(bytes_max), source
     except OSError as error:
         raise misuse(f"cannot read {source}: {error.strerror}") from None
+
+
+def read_text(file: str, bytes_max: int = -1) -> str:
+    """Return the text of a file ("-": standard input), or raise a usage error if it is not UTF-8."""
+    data, source = read_input(file, bytes_max)
+    with validating(source):
+        return decode_text(data)
 
 
 def load_local(folder: Path) -> LocalCluster:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from journal.errors import JournalError
+from journal.util.text import decode_text
 from synod.cli.common import Target, once, print_from, target_options, with_journal
 from synod.cli.failures import DONE, FAILED, CommandFailed, misuse, validating
 from synod.cli.lease_ids import lease_json
@@ -243,7 +244,7 @@ def _offer_one(target: Target, mutation: Mutation, expect: int | None, label: st
 
 def _map(data: bytes) -> bytes:
     with validating("VALUE: is not valid JSON"):
-        fields = json.loads(data)
+        fields = json.loads(decode_text(data))
         if isinstance(fields, dict):
             return pack_map(fields, "VALUE")
     raise misuse(f"VALUE: --map takes a JSON object, not {data.decode(errors='replace')[:40]!r}")

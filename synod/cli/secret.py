@@ -14,6 +14,7 @@ import click
 from api.commands import repeated
 from synod.cli.api_client import target_or_key_options, workload_options
 from synod.cli.client import AnyTarget, call
+from synod.cli.common import read_text
 from synod.cli.failures import FAILED
 from synod.cli.options import examples, key_bytes, option
 from synod.cli.output import clock, emit, emit_json, emit_table, emit_value, warn
@@ -103,7 +104,7 @@ def login(target: AnyTarget, registry: str, username: str, cluster_name: str) ->
     if sys.stdin.isatty():
         password = click.prompt("Password", hide_input=True, err=True)
     else:
-        password = sys.stdin.buffer.read().decode("utf-8-sig", "replace").rstrip("\r\n")
+        password = read_text("-").rstrip("\r\n")
     if not (username and password):
         raise click.UsageError("The username and the password must not be empty.")
     name = registry_secret(cluster_name, f"{host}/")

@@ -19,7 +19,7 @@ from synod.admin.enrolment import program_command
 from synod.admin.identities import Revoked, create_token, instance_of
 from synod.admin.identities import revoke as revoke_identity
 from synod.admin.members import join_words
-from synod.cli.common import Target, read_input, target_options, with_journal
+from synod.cli.common import Target, read_text, target_options, with_journal
 from synod.cli.failures import misuse, validating
 from synod.cli.identities import (
     CONFINE_HINT,
@@ -187,7 +187,7 @@ def join_cluster(
     --pool, this machine becomes a worker of that pool. TOKEN - reads it from standard input.
     """
     if join_token == "-":
-        join_token = read_input("-", TOKEN_BYTES_MAX)[0].decode("utf-8-sig", "replace")
+        join_token = read_text("-", TOKEN_BYTES_MAX)
     pool_attributes(pool, machine)  # raises for a machine without a pool
     named = {"cluster-name": cluster_name, "pool": pool, "machine": machine}
     placement = [f"--{name}={value}" for name, value in named.items() if value]

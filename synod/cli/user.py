@@ -21,7 +21,7 @@ from api.files.json_text import unique_names
 from cluster.iam import documents
 from cluster.secrets.task_keys import is_name
 from journal.security.credentials import TRUSTED, Credentials
-from journal.util.text import printable
+from journal.util.text import decode_text, printable
 from synod.admin import users
 from synod.admin.profiles import Profile, ProfileRefused, bundle_of, update_bundle
 from synod.cli.api_client import check_url, servers_url, url_of
@@ -107,7 +107,8 @@ def _read_policy(path: Path) -> Attached:
     if len(data) > POLICY_BYTES_MAX:
         raise misuse(f"{source}: a policy has at most {POLICY_BYTES_MAX} bytes")
     try:  # JSON's reader would drop the first of two equal names, perhaps a Deny
-        policy = Attached(name=path.name, document=json.loads(data, object_pairs_hook=unique_names))
+        document = json.loads(decode_text(data), object_pairs_hook=unique_names)
+        policy = Attached(name=path.name, document=document)
         documents.read(policy.document)
         policy.pack()
     except (ValueError, OverflowError, RecursionError) as error:

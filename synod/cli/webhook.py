@@ -25,6 +25,7 @@ from cluster.update import Table
 from journal.client import Journal, OfferRejected
 from journal.errors import VaultClosed
 from journal.offers import Delete, Offer, Put, prefix_range
+from journal.util.text import decode_text
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, validating
 from synod.cli.options import examples, option
@@ -74,7 +75,9 @@ def add(
     key = _key(name)
     if alarms and ping:
         raise misuse("--alarms cannot be combined with --ping: an alarm would count as a sign of health")
-    url = sys.stdin.buffer.readline().decode(errors="replace").strip() if url == "-" else url
+    if url == "-":
+        with validating("standard input"):
+            url = decode_text(sys.stdin.buffer.readline()).strip()
     origin = _checked_origin(url, networks)
     endpoint = Endpoint(url=url, signing_key=secrets.token_bytes(KEY_BYTES))
 

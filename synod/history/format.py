@@ -442,14 +442,14 @@ def parse_commit(o: list[Any]) -> Commit:
 
 def _objects(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
     """Yield (file:line, object) for each line. Ignore a torn last line, which a killed recorder can leave."""
-    with path.open(encoding="utf-8") as lines:
+    with path.open("rb") as lines:
         for number, line in enumerate(lines, 1):
             place = f"{path.name}:{number}"
             try:
-                parsed = json.loads(line)
+                parsed = json.loads(line.decode("utf-8-sig"))
             except ValueError as error:
-                if line.endswith("\n"):
-                    raise HistoryInvalid(f"{place}: not JSON: {error}") from None
+                if line.endswith(b"\n"):
+                    raise HistoryInvalid(f"{place}: not JSON in UTF-8: {error}") from None
                 return
             if not isinstance(parsed, dict):
                 raise HistoryInvalid(f"{place}: not an object")

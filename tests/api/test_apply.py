@@ -56,7 +56,7 @@ def test_files_are_applied_once(
         ecs.describe_services(cluster="applied", services=["shop-web"], include=["TAGS"]),
     ]
     pasted = tmp_path / "pasted.json"
-    pasted.write_text(json.dumps(answers, default=str), "utf-16")
+    pasted.write_text(json.dumps(answers, default=str), "utf-8-sig")
     assert run(str(pasted)).endswith("shop-web: updated\n  enableExecuteCommand: true -> false\n")
     assert run(str(pasted)).endswith("nothing to change\n")
 

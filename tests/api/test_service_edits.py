@@ -94,7 +94,7 @@ def test_routes_follow_a_port_only_if_it_is_clear_to_which(routed, ports, expect
     assert [entry.container_port for entry in moved] == expected
 
 
-@pytest.mark.parametrize(("encoding", "end"), [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")])
+@pytest.mark.parametrize(("encoding", "end"), [("utf-8", "\n"), ("utf-8-sig", "\r\n")])
 def test_variables_come_from_files_and_this_shell_as_in_docker(encoding, end, monkeypatch, tmp_path):
     monkeypatch.setenv("PASSED", "on")
     file = tmp_path / "env"

@@ -15,6 +15,7 @@ from api.aws.protocols.base import Protocol
 from api.aws.protocols.query import in_query_mode
 from api.aws.protocols.xml import name_of
 from journal.http.messages import Reply, Request
+from journal.util.text import decode_text
 
 
 class Json(Protocol):
@@ -44,7 +45,7 @@ def load(body: bytes) -> dict[str, Any]:
     if not body.strip():
         return {}
     try:
-        value = json.loads(body, parse_constant=_refuse_constant)
+        value = json.loads(decode_text(body), parse_constant=_refuse_constant)
     except (ValueError, RecursionError) as error:
         why = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)[:200]
         raise malformed(f"The body is not valid JSON: {why}") from None

@@ -106,7 +106,7 @@ class Interpolation:
         and only = ends a name.
         """
         line_end = "\r\n" if "\n" in data.rstrip("\n") else "\r"
-        data = data.removeprefix("\ufeff").replace("\r\n", "\n").replace(line_end, "\n") + "\n"
+        data = data.replace("\r\n", "\n").replace(line_end, "\n") + "\n"
         scope = ChainMap(variables, earlier)  # type: ignore[arg-type]  # it is only read
         at, number = 0, 1
         while at < len(data):

@@ -72,10 +72,9 @@ def test_a_volume_may_have_one_letter_and_a_date_stays_as_written():
     assert web.model["services"]["web"]["environment"] == {"D": "2020-01-01"}
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_from_windows(encoding):
+def test_files_from_windows():
     text, env = "services:\n  web:\n    image: $I\n    command: |\n      a b\n", "I=i\n"
-    data, dotenv = (each.replace("\n", "\r\n").encode(encoding) for each in (text, env))
+    data, dotenv = (each.replace("\n", "\r\n").encode("utf-8-sig") for each in (text, env))
     model = load([File("f", data)], Source("/shop", {}, {"/shop/.env": dotenv}.get)).model
     assert model == loaded(text, **{".env": env}).model
 

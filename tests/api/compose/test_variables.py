@@ -64,7 +64,7 @@ def test_invalid_interpolation(template, error):
     ("data", "expected"),
     [
         *((f"A{rest}", "VAL") for rest in ("=VAL", '="VAL"', "='VAL'", ": VAL", " = VAL ", "=VAL # comment")),
-        ("\ufeff# comment\r\n\r\n  export A=VAL\r\n", "VAL"),
+        ("# comment\r\n\r\n  export A=VAL\r\n", "VAL"),
         ("A=VAL# not a comment", "VAL# not a comment"),
         ('A="VAL # not a comment" # comment', "VAL # not a comment"),
         ("A=", ""),

@@ -133,7 +133,7 @@ def test_commits_of_a_tail_are_offered_again_in_their_order(synod: Synod) -> Non
     synod("del", "l/b")
     commits = synod("tail", "l/", "--after", str(first - 1), "--limit", "5", "--json").out
     synod("del", "l/", "--prefix")
-    done = synod("offer", stdin=b"\xff\xfe" + commits.encode("utf-16-le"))
+    done = synod("offer", stdin=commits.encode("utf-8-sig"))
     assert done.code == 0, done
     assert [line.partition(":")[0] for line in done.out.splitlines()] == [f"offers[{i}]" for i in range(5)]
     assert synod("get", "l/a").out == "3"

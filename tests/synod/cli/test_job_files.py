@@ -154,7 +154,6 @@ def test_every_key_takes_effect():
     "saved",
     [
         lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
-        lambda text: text.encode("utf-16"),
         lambda text: text.replace("tasks", "Tasks").replace("attempts", "ATTEMPTS").replace("10m", "10 Min"),
         lambda text: json.dumps(yaml.safe_load(text), indent="\t"),
     ],

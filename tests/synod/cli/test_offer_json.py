@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from api.files.json_text import InputInvalid, decode
+from api.files.json_text import InputInvalid
 from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Offer, Put, SetAdd, SetRemove
 from synod.cli.offer_json import parse_offers
 
@@ -74,23 +74,6 @@ def test_a_commit_is_what_it_changed() -> None:
     }
     expected = Offer((Put(b"a", b"\xff", 5), Delete(b"b")), label="deploy")
     assert parse_offers(f"{json.dumps(commit)}\n" * 2, "stdin") == [expected, expected]
-
-
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
-def test_files_as_windows_saves_them(encoding: str) -> None:
-    text = '{"mutations": [{"put": "grüß", "value": "漢"}]}\r\n'
-    assert decode(text.encode(encoding), "offer.json") == text
-
-
-def test_bytes_that_are_no_text_are_named() -> None:
-    with pytest.raises(
-        InputInvalid, match=r"^offer\.json: byte 1 is not UTF-8 text: save the file as UTF-8$"
-    ):
-        decode(b'"\xff"', "offer.json")
-    with pytest.raises(
-        InputInvalid, match=r"^offer\.json: byte \d is not UTF-16-LE text: save the file as UTF-8$"
-    ):
-        decode("{}".encode("utf-16") + b"x", "offer.json")
 
 
 @pytest.mark.parametrize(
