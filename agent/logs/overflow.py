@@ -6,8 +6,9 @@ than those is whole. Each size here errs towards "full", so that no loss goes un
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
+
+from cluster.syntax.docker_units import parse_bytes
 
 PART_BYTES = 1 << 14
 """The engine cuts a long line into parts of this size, and a shorter last one."""
@@ -18,16 +19,15 @@ _JSON_RECORD = b'{"log":"","stream":"stdout","time":"2006-01-02T15:04:05.9999999
 _SHORT_ESCAPES = b'"\\\n\r'
 _LONG_ESCAPES = bytes(set(range(0x20)) - set(_SHORT_ESCAPES)) + b"<>&"
 _ESCAPED_CHARACTERS = tuple(character.encode() for character in "\u2028\u2029\ufffd")
-_SIZE = re.compile(r"([0-9]{1,18}(?:\.[0-9]+)?) ?([kmgtp]?)i?b?", re.IGNORECASE)
 
 
 def full_bytes(options: Mapping[str, str]) -> int | None:
     """Return the size from which a log with these options may have lost a file; None if it is not known."""
-    size, files = _SIZE.fullmatch(options.get("max-size", "")), options.get("max-file", "")
+    size = parse_bytes(options.get("max-size", ""), kilo=1000)  # the engine's units for logs are decimal
+    files = options.get("max-file", "")
     if size is None or not files.isdecimal():
         return None
-    unit: int = 1000 ** " kmgtp".index(size[2].lower() or " ")  # the engine's units are decimal
-    return int(float(size[1]) * unit) * max(int(files) - 1, 0) or None
+    return size * max(int(files) - 1, 0) or None
 
 
 def json_bytes(text: bytes) -> int:

@@ -37,6 +37,7 @@ from cluster.containers.runtimes import CONTAINER, RUNTIME_LABEL
 from cluster.records import ContainerDefinition, NetworkBinding, NetworkMode, Protocol, Volume
 from cluster.records.logs import group_of
 from cluster.records.pins import pinned_volumes
+from cluster.syntax.docker_units import parse_bytes
 from journal.util.files import exists, is_dir
 from journal.util.lazy import dataclass
 
@@ -48,8 +49,6 @@ BUFFER_FILES = 64
 INHERITED = ("PATH", "HOME", "USER", "LANG", "LC_ALL", "TZ", "TMPDIR")
 """What a container gets of the agent's own environment; the definition's comes over it."""
 
-_SIZE = re.compile(r"([1-9][0-9]{0,11})([kmg]?)b?", re.IGNORECASE)
-_UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
 _LIMITS = {
     name.removeprefix("RLIMIT_").lower(): getattr(resource, name)
     for name in dir(resource)
@@ -251,19 +250,13 @@ def bind_ports(
     return tuple(bindings)
 
 
-def size_of(text: str) -> int:
-    """Return the bytes of a size such as ``10m``; 0 if it is not one."""
-    match = _SIZE.fullmatch(text)
-    return int(match[1]) * _UNITS[match[2].lower()] if match else 0
-
-
 def log_limits(container: ContainerDefinition, default: LogLimits) -> LogLimits:
     """Return the limits of a log: of its options ``max-size`` and ``max-file``, else the agent's."""
     options = container.log_configuration.options if container.log_configuration else {}
     size, count = options.get("max-size"), options.get("max-file")
     bytes_max, files_max = default.bytes_max, default.files_max
     if size is not None:
-        bytes_max = size_of(size)
+        bytes_max = parse_bytes(size) or 0
         if not bytes_max:
             raise Unfit(f"log option max-size {size!r} is invalid; example: 10m")
     if count is not None:

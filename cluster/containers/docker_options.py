@@ -7,11 +7,11 @@ from dataclasses import replace
 
 from cluster.records import ContainerDefinition, KeyValue
 from cluster.records.containers import HostEntry, KernelCapabilities, LinuxParameters, Ulimit
+from cluster.syntax.docker_units import parse_mib
 
 _TEXTS = {"hostname": "hostname", "user": "user", "workdir": "working_directory"}
 _LISTS = {"dns": "dns_servers", "dns-search": "dns_search_domains", "security-opt": "docker_security_options"}
 _FLAGS = {"read-only": "readonly_root_filesystem", "tty": "pseudo_terminal", "interactive": "interactive"}
-_SIZE = re.compile(r"([0-9]{1,15})([kmg]?)b?", re.IGNORECASE)
 _ULIMIT = re.compile(r"([a-z]+)=(-?[0-9]{1,15})(?::(-?[0-9]{1,15}))?")
 
 KEYS = (
@@ -51,8 +51,7 @@ def with_option(main: ContainerDefinition, key: str, value: str) -> ContainerDef
     elif key == "ulimit" and (found := _ULIMIT.fullmatch(value)):
         limit = Ulimit(name=found[1], soft_limit=int(found[2]), hard_limit=int(found[3] or found[2]))
         changes = {"ulimits": (*main.ulimits, limit)}
-    elif key == "shm-size" and (found := _SIZE.fullmatch(value)):
-        mib = -(-int(found[1]) * 1024 ** " kmg".index(found[2].lower() or " ") // 2**20)
+    elif key == "shm-size" and (mib := parse_mib(value)) is not None:
         changes = {"linux_parameters": replace(linux, shared_memory_size=mib)}
     elif key == "init":
         changes = {"linux_parameters": replace(linux, init_process_enabled=_flag(key, value))}

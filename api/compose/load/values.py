@@ -12,17 +12,14 @@ from api.compose.load.forms import Place
 from api.files import shape
 from api.files.read import Plain
 from api.files.shape import said
+from cluster.syntax.docker_units import NANOSECONDS, parse_bytes, parse_nanoseconds
 
 AMOUNT_CHARACTERS_MAX = 40
-"""Of a number, a time or a size."""
+"""Of a number."""
 
 _DECIMAL = r"(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)"
 _FLOAT = re.compile(rf"[-+]?{_DECIMAL}(?:[eE][-+]?[0-9]{{1,2}})?")
 _INTEGER = re.compile(r"[-+]?(?:0[xX][0-9a-fA-F]+|0[oO][0-7]+|0[bB][01]+|(?P<octal>0[0-7]+)|[1-9][0-9]*|0)")
-_SIZE = re.compile(rf"({_DECIMAL}) ?(?:([kmgtp])(?:i?b)?|b)?", re.IGNORECASE | re.ASCII)
-_NANOSECONDS = {"ns": 1, "us": 10**3, "µs": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9}
-_NANOSECONDS |= {"h": 3600 * 10**9, "d": 86_400 * 10**9, "w": 7 * 86_400 * 10**9}
-_TIME = re.compile(rf"({_DECIMAL})({'|'.join(_NANOSECONDS)})")
 _REMOTE = re.compile(r"[a-z][a-z0-9+.-]*://|git@|github\.com/|service:")
 
 
@@ -113,27 +110,24 @@ def size(value: Any, place: Place) -> str:
     written = string(value, place).strip()
     if written == "-1":
         return written
-    amount = _SIZE.fullmatch(written) if len(written) <= AMOUNT_CHARACTERS_MAX else None
-    if not amount:
+    if (size_bytes := parse_bytes(written)) is None:
         raise place.invalid(f"expected a size such as 512M, got {said(value)}")
-    return str(int(Decimal(amount[1]) * 1024 ** " kmgtp".index((amount[2] or " ").lower())) or "")
+    return str(size_bytes or "")
 
 
 def duration(value: Any, place: Place) -> str:
     """Return a time as Go prints it: ``1m30s`` for ``90s``."""
-    written = string(value, place).replace(" ", "")
-    if written != "0" and (not written or len(written) > AMOUNT_CHARACTERS_MAX or _TIME.sub("", written)):
+    if (total := parse_nanoseconds(string(value, place).replace(" ", ""))) is None:
         raise place.invalid(f"expected a time such as 90s or 1m30s, got {said(value)}")
-    total = sum(int(Decimal(amount) * _NANOSECONDS[unit]) for amount, unit in _TIME.findall(written))
     if total >= 1 << 63:
         raise place.invalid(f"expected less than 292 years, got {said(value)}")
 
     def in_unit(nanoseconds: int, unit: str) -> str:
-        return f"{(Decimal(nanoseconds) / _NANOSECONDS[unit]).normalize():f}{unit}"
+        return f"{(Decimal(nanoseconds) / NANOSECONDS[unit]).normalize():f}{unit}"
 
-    if 0 < total < _NANOSECONDS["s"]:
-        return in_unit(total, next(unit for unit in ("ms", "µs", "ns") if total >= _NANOSECONDS[unit]))
-    all_minutes, rest = divmod(total, _NANOSECONDS["m"])
+    if 0 < total < NANOSECONDS["s"]:
+        return in_unit(total, next(unit for unit in ("ms", "µs", "ns") if total >= NANOSECONDS[unit]))
+    all_minutes, rest = divmod(total, NANOSECONDS["m"])
     hours, minutes = divmod(all_minutes, 60)
     return (f"{hours}h" if hours else "") + (f"{minutes}m" if all_minutes else "") + in_unit(rest, "s")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
@@ -10,14 +9,11 @@ from typing import Any
 from api.compose.translate.unheld import IGNORED, NEEDLESS, REFUSED
 from api.files import shape
 from api.files.shape import Unfit, as_map, join, said
+from cluster.syntax.docker_units import NANOSECONDS, parse_mib, parse_nanoseconds
 
 AMOUNT_CHARACTERS_MAX = 40
 """Of a time or a size: with more digits, no float might hold it."""
 LISTED_MAX = 8
-
-_MILLISECONDS = {"h": 3_600_000, "ms": 1, "m": 60_000, "s": 1000, "us": 1e-3, "µs": 1e-3, "ns": 1e-6}
-_TIME = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_MILLISECONDS)})")
-_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?([kmgt]?)i?b?", re.IGNORECASE)
 
 
 class Section:
@@ -96,9 +92,9 @@ class Section:
         """Return a time such as ``1m30s``, rounded up."""
         if not (value := self.text(key)):
             return None
-        if len(value) > AMOUNT_CHARACTERS_MAX or _TIME.sub("", value) not in ("", "0"):
+        if (nanoseconds := parse_nanoseconds(value)) is None:
             raise self.refuse(key, f"expected a time such as 90s or 1m30s, got {said(value)}")
-        return math.ceil(sum(float(number) * _MILLISECONDS[unit] for number, unit in _TIME.findall(value)))
+        return -(-nanoseconds // NANOSECONDS["ms"])
 
     def part(self, key: str) -> Section:
         return self._part(self.get(key), self.at(key), key)
@@ -149,10 +145,9 @@ def listed(names: Iterable[str]) -> str:
 
 def mib(value: str, where: str) -> int:
     """Return the MiB of ``512M``, ``1gb`` or a number of bytes, rounded up."""
-    found = _SIZE.fullmatch(value) if len(value) <= AMOUNT_CHARACTERS_MAX else None
-    if not found:
+    if (size_mib := parse_mib(value)) is None:
         raise Unfit(f"{where}: expected a size such as 512M, got {said(value)}")
-    return math.ceil(float(found[1]) * (1 << 10 * " kmgt".index(found[2].lower() or " ")) / (1 << 20))
+    return size_mib
 
 
 def _text(value: Any, where: str) -> str:
