@@ -12,29 +12,11 @@ become durable, and how reads become linearizable. ``docs/concepts/protocol.md``
 * ``config``: settings and recovered state. ``timeouts``: adaptive timeouts.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-from journal.util.lazy import lazy_exports
-
-if TYPE_CHECKING:
-    from journal.paxos.config import PaxosConfig, PeerProgress, Recovered, Role
-    from journal.paxos.core import Paxos
-    from journal.paxos.effects import Effects
-    from journal.paxos.membership import Member, Membership
-    from journal.paxos.membership_history import MembershipHistory
-else:
-    __getattr__ = lazy_exports(
-        __name__,
-        {
-            "journal.paxos.config": ["PaxosConfig", "PeerProgress", "Recovered", "Role"],
-            "journal.paxos.core": ["Paxos"],
-            "journal.paxos.effects": ["Effects"],
-            "journal.paxos.membership": ["Member", "Membership"],
-            "journal.paxos.membership_history": ["MembershipHistory"],
-        },
-    )
+lazy from journal.paxos.config import PaxosConfig, PeerProgress, Recovered, Role
+lazy from journal.paxos.core import Paxos
+lazy from journal.paxos.effects import Effects
+lazy from journal.paxos.membership import Member, Membership
+lazy from journal.paxos.membership_history import MembershipHistory
 
 __all__ = [
     "Effects",

@@ -1,17 +1,17 @@
-"""Helpers that defer work from import time to first use, so that programs start quickly. PURE.
+"""A ``dataclass`` that generates each method at its first use, so that programs start quickly. PURE.
 
-Importing any module runs its package's ``__init__``, but commands use a few small modules of large packages:
-hence ``lazy_exports``. The standard ``dataclass`` compiles each method at import, though a process uses few
-of our classes: hence this module's ``dataclass``.
+The standard one compiles all methods at import, though a process uses few of our classes. Both evaluate the
+fields' annotations, so quote one that names a lazy import.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
-from importlib import import_module
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
+lazy import dataclasses
+lazy from annotationlib import Format, get_annotations
 
 _USUAL_OPTIONS = frozenset(("slots", "frozen", "kw_only"))
 _NO_METHODS = {"init": False, "repr": False, "eq": False}
@@ -29,18 +29,6 @@ _OWN_METHODS = frozenset((*_GENERATED_WITH, "__setattr__", "__delattr__", "__slo
 _NO_FIELDS = ("ClassVar", "InitVar", "KW_ONLY")
 
 
-def lazy_exports(package: str, names_by_module: Mapping[str, Sequence[str]]) -> Callable[[str], object]:
-    """Return the ``__getattr__`` of ``package``, which imports each name from its module."""
-    modules = {name: module for module, names in names_by_module.items() for name in names}
-
-    def export(name: str) -> object:
-        if name not in modules:
-            raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        return getattr(import_module(modules[name]), name)
-
-    return export
-
-
 class _Deferred:
     """Placeholder for a dataclass's method or attribute, such as ``__init__``; generates it on first use."""
 
@@ -53,8 +41,6 @@ class _Deferred:
         self.cls, self.name = cls, name
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
-        import dataclasses
-
         cls, options, inherited = self.cls, {**self.options, **_GENERATED_WITH[self.name]}, dict[str, Any]()
         for parent in reversed(cls.__mro__[1:]):
             inherited |= getattr(parent, "__dataclass_fields__", {})
@@ -78,10 +64,8 @@ class _Deferred:
 
 def _change_frozen(self: Any, name: str, *value: object) -> None:
     """A frozen dataclass's setattr and delattr: raise, except for a plain subclass's own attributes."""
-    from dataclasses import FrozenInstanceError
-
     if name in self.__dataclass_fields__ or "__dataclass_fields__" in vars(type(self)):
-        raise FrozenInstanceError(f"cannot {'assign to' if value else 'delete'} field {name!r}")
+        raise dataclasses.FrozenInstanceError(f"cannot {'assign to' if value else 'delete'} field {name!r}")
     if value:
         object.__setattr__(self, name, *value)
     else:
@@ -92,14 +76,16 @@ def _dataclass(cls: Any = None, /, **options: bool) -> Any:
     """Create a dataclass. In the common case only the slots are created now, and the methods on first use."""
     if cls is None:
         return partial(_dataclass, **options)
-    namespace, annotations = dict(vars(cls)), cls.__annotations__
+    try:
+        annotations = cls.__annotations__
+    except NameError:  # one names a class that is not defined yet; annotationlib is slow to import
+        annotations = get_annotations(cls, format=Format.FORWARDREF)
+    namespace = dict(vars(cls))
     is_usual = (
         options.get("slots") and _USUAL_OPTIONS.issuperset(options) and _OWN_METHODS.isdisjoint(namespace)
     )
     has_slotted_bases = all("__slots__" in vars(base) or not base.__dictoffset__ for base in cls.__mro__[1:])
     if not (is_usual and has_slotted_bases) or any(word in str(annotations) for word in _NO_FIELDS):
-        import dataclasses
-
         return dataclasses.dataclass(**options)(cls)
     body = {name: getattr(cls, name) for name in annotations if hasattr(cls, name)}
     body["__annotations__"] = annotations
