@@ -272,8 +272,6 @@ class NodeStatus:
     """The node's wall clock; 0 from a node that predates heartbeats, which also lists no ``processes``."""
     processes: tuple[Heartbeat, ...] = ()
     """Schedulers and API processes that recently sent the node a heartbeat, and any with a problem."""
-    followed_by_older_clients: tuple[bytes, ...] = ()
-    """Key prefixes that are tailed by clients which predate heartbeats."""
     restored_from: str = ""
     """The cluster whose snapshot the node's data directory was restored from; empty if none or unknown."""
     history: str = ""

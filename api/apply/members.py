@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from functools import cached_property
 from typing import Any
 
 from api.apply import adoption, steps
@@ -18,20 +17,19 @@ from api.compose.translate.placement import DISTINCT
 from api.compose.translate.section import listed
 from api.ecs.amended import as_release, is_deployed
 from cluster import keys, offers
-from cluster.deployments.before import borrows_volumes, definition_before, notes_on, project_command
+from cluster.deployments.before import definition_before, notes_on, project_command
 from cluster.deployments.projects import is_active
 from cluster.deployments.revisions import digests_by_image, kept_digests, resumed, with_primary
 from cluster.offers.tasks import stopping
-from cluster.records import Deployment, InstanceStatus, RolloutState, Service, StopCode, TaskDefinition
+from cluster.records import Deployment, RolloutState, Service, StopCode, TaskDefinition
 from cluster.records.bundles import ProjectFiles
-from cluster.records.preparations import NOT_PREPARED, PREPARES
+from cluster.records.preparations import NOT_PREPARED
 from cluster.records.services import Condition, Dependency
 from cluster.state import ServiceView
 from cluster.status.lifecycle import progress_of, rolled_back_from
 from cluster.storage.handover import Handover, lingering, unstopped, uses_in
 from journal.offers import Offer, prefix_range
 
-_OLD_AGENTS = "mounted files do not travel until every agent is upgraded"
 IF_NEWER = "a new one, if the registry has a newer image"
 _DEPLOYING = {"taskDefinition", "forceNewDeployment", "loadBalancers", "serviceRegistries"}
 
@@ -138,8 +136,6 @@ class MemberPlanning:
         new = self._without(self._as_member(new, member, moves), moves)
         if before.outgoing or is_deployed(before, new):
             new = replace(new, outgoing=self._draft.outgoing.get(view.name, {}))
-        if is_deployed(before, new):
-            self._draft.plan.held_for_hosts.update(new.outgoing)
         found += changes(_rules(before), _rules(new))
         if not found and new.deployments == before.deployments and _givers(new) <= _givers(before):
             return replace(step, action=KEEP, changes=())
@@ -154,21 +150,11 @@ class MemberPlanning:
         return replace(step, action=UPDATE, changes=tuple(found))
 
     def _pulls(self, member: Member, view: ServiceView) -> bool:
-        is_asked = self._draft.wishes.pull or (bool(member.pulls) and self._all_prepare)
+        is_asked = self._draft.wishes.pull or bool(member.pulls)
         return is_asked and view.name not in self._draft.taken
 
-    @cached_property
-    def _all_prepare(self) -> bool:
-        """Until all agents do, a project runs as it did with those that do not."""
-        views = (it for it in self._state.instances(self._cluster) if it.status is InstanceStatus.ACTIVE)
-        return all(PREPARES in view.attributes for view in views)
-
     def _files(self, member: Member) -> ProjectFiles | None:
-        if member.files is None or self._do.call.who.tenant_of(self._cluster):
-            return None
-        if not self._all_prepare and _OLD_AGENTS not in self._draft.plan.notes:
-            self._draft.plan.notes.append(_OLD_AGENTS)
-        return member.files if self._all_prepare else None
+        return None if self._do.call.who.tenant_of(self._cluster) else member.files
 
     async def _deploying(
         self, service: Service, member: Member, digests: Mapping[str, str], refreshes: str = ""
@@ -196,12 +182,10 @@ class MemberPlanning:
             raise PlanInvalid(f"{member.name}: {error}") from None
         notes = notes_on(self._state, self._cluster, service, params)
         self._draft.plan.notes += (f"{member.name}: {note}" for note in notes)
-        self._draft.plan.lends_volumes |= borrows_volumes(params)
         there = await self._do.describe_definition(params["family"])
         if params["family"] in self._draft.members:
             raise PlanInvalid(f"{member.name}: its command needs the family of service {params['family']}")
         step = steps.definition_step(params, "", there)
-        self._draft.plan.runs_jobs = True
         return (await self._do.register(step.calls[0][1])).name if step.calls else step.name
 
     def _sources(self, service: Service) -> dict[str, Any]:
@@ -214,7 +198,7 @@ class MemberPlanning:
 
     @property
     def _is_of_earlier_release(self) -> bool:
-        """Its tasks have the real files: an upgrade is no reason to restart them."""
+        """Data of 0.3.0.dev0: its tasks have the real files, and an upgrade is no reason to restart them."""
         return self._draft.record is not None and not any(
             member.settings for member in self._draft.record.record.members
         )

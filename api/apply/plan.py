@@ -27,15 +27,8 @@ class Plan:
     definitions: list[TaskDefinition] = field(default_factory=list)
     own_secrets: set[str] = field(default_factory=set)
     """Their references to the values that this apply brings."""
-    runs_jobs: bool = False
-    lends_volumes: bool = False
-    """Whether one of those gets its service's volumes at its image's ``VOLUME``."""
-    held_for_hosts: set[str] = field(default_factory=set)
-    """The hosts that must move before a member is updated."""
-    hands_over: bool = False
-    """Whether a member must wait for another writer of its data to stop."""
     givers: set[str] = field(default_factory=set)
-    """Those other writers."""
+    """The other writers of members' data, which must stop first."""
     trials: list[Trial] = field(default_factory=list)
     """What must succeed before the offer is made."""
 

@@ -84,7 +84,6 @@ class _Planning:
         self._choose_team()
         pinned = self._take_over()
         moves = handover(self._state, draft.views, draft.wanted)
-        draft.plan.hands_over = bool(moves.awaited)
         draft.plan.givers.update(*moves.awaited.values())
         draft.plan.notes += adoption.image_data_notes(self._state, draft.views, draft.wanted)
         draft.outgoing = routes.outgoing(draft, moves)

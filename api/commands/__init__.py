@@ -83,7 +83,7 @@ OPERATIONS = {
 def repeated(**options: Sequence[Any]) -> dict[str, Any]:
     """Return the parameters for repeatable options: ``NAME`` is the first value, ``more_NAME`` any others.
 
-    So an older API serves a single value, and refuses several as an unknown parameter.
+    Upgrade from 1.1.0: its commands and its API have this form.
     """
     params = {name: values[0] for name, values in options.items() if values}
     return params | {f"more_{name}": values[1:] for name, values in options.items() if values[1:]}

@@ -85,11 +85,6 @@ def backup_rows(state: ClusterState, cluster: str, now: float) -> list[Json]:
 
 
 def _warning(state: ClusterState, view: RunView) -> str:
-    run = view.run
-    if run.action is Action.BACKUP and (
-        why := backups.why_all_kept(state, view.cluster, run.plan, view.instance)
-    ):
-        return f"{why}, so it removes no snapshot"
     if view.report is None:
         return ""
     is_unchecked = view.report.check is not None and view.report.check.is_skipped
@@ -159,13 +154,6 @@ async def back_up_volume(
             return parts[0] if parts else None, f"volume {name} cannot be backed up now: {refused}{saved}"
         if old and parts and backups.history(old.record, backups.runs(state, cluster)).success:
             working, tried = old.record, plan
-        too_old = backups.why_all_kept(state, cluster, plan, instance)
-        if too_old and (keep_daily or keep_weekly or keep_monthly):
-            raise Rejected(too_old, "Upgrade it first.")
-        if accept and not backups.has_current_agent(state, cluster, instance):
-            raise Rejected(
-                f"the agent of instance {instance[:SHOWN]} is too old for --accept", "Upgrade it first."
-            )
         has_new_dump = old is not None and old.record.dump != plan.dump
         place, run = (instance, new_id()), replace(run, accepts_size=accept, has_new_dump=has_new_dump)
         parts += (backups.ending(view, now) for view in pruning)
@@ -259,7 +247,7 @@ async def wait_backup(session: Session, *, cluster: str, instance: str, run: str
     async def explain(state: ClusterState) -> list[str]:
         view = backups.run_of(state, cluster, instance, run)
         is_done = view and view.report and view.report.step is Step.DONE
-        return ["the agent has finished, and waits for a scheduler of this release"] if is_done else []
+        return ["the agent has finished, and waits for a scheduler"] if is_done else []
 
     state = await wait_showing(session, has_ended, progress, explain)
     view = backups.run_of(state, cluster, instance, run)

@@ -27,7 +27,7 @@ from api.ecs.definitions import checked_definition, register
 from api.ecs.rights import RIGHTS
 from api.ecs.services import COUNT_MAX
 from api.ecs.staging import check_stageable, has_old_release, share_of
-from cluster.deployments.before import borrows_volumes, definition_before, notes_on, standing_command
+from cluster.deployments.before import definition_before, notes_on, standing_command
 from cluster.deployments.revisions import kept_digests, resumed, with_primary
 from cluster.keys import check_name
 from cluster.ops import find_definition, find_service
@@ -41,7 +41,6 @@ from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
 from cluster.state import ServiceView
 from cluster.status.lifecycle import progress_of
-from journal.model.heartbeats import LEVEL_OF_1_1
 
 COUNTS = range(COUNT_MAX + 1)
 SECONDS = range(3_601)
@@ -161,8 +160,6 @@ async def edit_service(
     if count is not None and not view.service.is_replica:
         raise Misused(f"service {name} runs one task on each instance: leave out --count")
     staging = None if canary is None else await _canary(session, view, canary)
-    if before:
-        await session.require_new_schedulers(["--before"])
     given = {"desiredCount": count, "healthCheckGracePeriodSeconds": grace_s}
     request: Json = {key: value for key, value in given.items() if value is not None}
     if pools:
@@ -191,8 +188,6 @@ async def edit_service(
                 params = definition_before(
                     state, cluster, service, params, command, runs_in, is_stored=not before
                 )
-            if borrows_volumes(params):
-                await session.require_new_schedulers(["the command before a release"], LEVEL_OF_1_1)
             for note in notes_on(state, cluster, service, params):
                 session.note(f"synod: {note}")
             job = await _register(session, params)
@@ -233,7 +228,6 @@ async def _canary(session: Session, view: ServiceView, percent: float) -> Stagin
     if (share := share_of(percent, 0.1, "--canary")) == WHOLE:
         raise Misused("--canary must be below 100")
     check_stageable(state, view.cluster, view.service)
-    await session.require_new_schedulers(["--canary"])
     return Staging(shares=(share,))
 
 

@@ -22,7 +22,7 @@ from typing import Annotated
 from api.aws.errors import invalid
 from api.commands.routes import list_routes
 from api.commands.services import permitted_service, progress_lines
-from api.commands.session import Failed, Json, Misused, Session
+from api.commands.session import Failed, Json, Misused, Rejected, Session
 from api.commands.waiting import wait_showing
 from api.compose.project import GRACE, GRACE_S
 from api.console.viewer import BALANCERS
@@ -48,9 +48,7 @@ from cluster.network.https import (
     is_served_everywhere,
     is_stuck,
     lagging_balancers,
-    secured_routes,
     secured_rules,
-    serving_balancers,
     settings_of,
     without_unused_certificates,
 )
@@ -74,6 +72,7 @@ from cluster.records.balancing import DELAY_ATTRIBUTE
 from cluster.records.certificates import SECRETS, host_refusal
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of
+from cluster.status.outdated import outdated_balancers, refusal
 from cluster.storage.volumes import volumes_of_service
 from journal.offers import Delete, Mutation
 from journal.util.lazy import dataclass
@@ -190,6 +189,8 @@ async def expose_service(
         if not (remove and await _remove_abandoned(session, await session.context(), wish, name)):
             raise
         return await list_routes(session, port=port)
+    if not remove and (outdated := outdated_balancers(call.state)):
+        raise Rejected(refusal(outdated[0]), "Nothing was changed.")
     group = await (_withdraw if remove else expose)(session, call, view, wish)
     if group and not call.state.balancer_processes:
         session.note(NO_BALANCER)
@@ -232,10 +233,8 @@ def is_in_grace(session: Session, state: ClusterState, view: ServiceView) -> boo
 def _unconfirmed(state: ClusterState, balancers: Iterable[str]) -> Iterator[str]:
     """Yield a warning for each of these balancers that could not be waited for."""
     for name in sorted(balancers):
-        at = state.balancer_processes.get(name)
-        if at is None or at.record.listeners_revision is None:
-            why = "is of an earlier release" if at else "has stopped reporting"
-            yield f"warning: balancer {name} {why}, and may not serve the route yet"
+        if name not in state.balancer_processes:
+            yield f"warning: balancer {name} has stopped reporting, and may not serve the route yet"
 
 
 async def _explain_lag(port: int, state: ClusterState) -> list[str]:
@@ -530,9 +529,6 @@ def _check_https(session: Session, call: Call, wish: Exposure, group: str) -> No
     state, owner = call.state, call.api.teams.owner
     if wish.port == settings_of(state).http_port:
         raise invalid(f"port {wish.port} is for the CA's challenges and the redirect: serve HTTPS at another")
-    for name, process in serving_balancers(state).items():
-        if process.answers is None and wish.domain not in dict(secured_routes(state)):
-            raise Failed(f"balancer {name} is of an earlier release, and cannot answer a CA", "Upgrade it.")
     claim = Rule(id="", priority=0, conditions=wish.conditions)
     for listener in (at.record for at in state.listeners.values()):
         _require_own(session, call, listener, filter(hosts_of, overlapped(listener, claim)))

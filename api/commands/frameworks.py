@@ -42,7 +42,7 @@ async def tear_down_framework(session: Session, *, cluster: str, framework: str)
     [name] = matches
     await permissions.require_all([on_work(permissions.arns, "ecs:StopTask", cluster, known[name].team)])
     await change(session.journal, feed, lambda state: (tear_down(state, cluster, name, session.wall()), None))
-    await session.warn_no_scheduler(for_jobs=True)
+    await session.warn_no_scheduler()
     return {"cluster": cluster, "removed": name, "name": known[name].name}
 
 

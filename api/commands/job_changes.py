@@ -21,7 +21,6 @@ from cluster.update import change
 from journal.offers import Offer
 
 REASON_CHARACTERS_MAX = 255
-_SOME = ("--step and --index",)
 
 
 async def cancel_job(
@@ -45,7 +44,6 @@ async def cancel_job(
     tasks = chosen_tasks(view, step, index, *more_index)
     if tasks and reason:
         raise Misused("--reason is recorded only for a whole job")
-    await session.require_new_schedulers(_SOME if tasks else ())
 
     def next_offer(state: ClusterState) -> tuple[Offer | None, bool]:
         latest = current(state, cluster, view.id)
@@ -75,7 +73,6 @@ async def retry_job(
     view = await visible_job(session, cluster, job, TOUCH)
     await _require_running(session, view)
     tasks = chosen_tasks(view, step, index, *more_index)
-    await session.require_new_schedulers(_SOME if tasks else ())
 
     def decide(state: ClusterState, view: JobView) -> Offer:
         offer = job_offers.retry_job(view, tasks)
@@ -103,7 +100,6 @@ async def update_job(
         await _require_running(session, view)
     if timeout_s is not None and not 0 < timeout_s <= DURATION_S_MAX:
         raise Misused(f"--task-timeout: expected more than 0 and at most {DURATION_S_MAX // 86_400} days")
-    await session.require_new_schedulers(["a hold"] * bool(hold))
     names = {each.name for each, _ in selected(view, step, None)}
 
     def changed(state: ClusterState, old: Step) -> Step:

@@ -38,7 +38,6 @@ from cluster.records import TaskDefinition
 from cluster.records.jobs import Attempt, Dependency, Job, Outcome, Step
 from cluster.state import ClusterState, JobView
 from cluster.syntax import index_sets
-from journal.model.heartbeats import LATEST_LEVEL
 from journal.offers import Offer, prefix_range
 from schedulers.job.pending import need_of_run
 
@@ -71,16 +70,15 @@ async def submit_job(
     """Submit a job, and send its row as ``submitted``. With ``wait``, go on as ``wait_job``.
 
     ``after``: jobs that must succeed before it starts. ``level``: the least that the API must have
-    (``journal.model.heartbeats.LEVEL``); the first ones refuse it as an unknown parameter.
+    (see ``journal.model.heartbeats``).
     With ``dry_run``, check it likewise, write nothing, and return its ``steps``.
     """
     from api.commands.submission import check_storable, prepare, store
 
     if wait:
         await session.permissions.require_own_work(SEE, cluster)
-    await session.require_new_schedulers(["--hold"] * hold + ["--after"] * bool(after))
     if submission.singleton or any(other.awaits for other in submission.after_jobs):
-        await session.require_new_schedulers(["#SBATCH --dependency"], LATEST_LEVEL)
+        await session.require_new_schedulers("#SBATCH --dependency")  # Upgrade from 1.1.0
     alone = replace(submission, after_jobs=(), singleton=None)
     prepared, rng = await prepare(session, cluster, alone, owner, level), random.SystemRandom()
     awaited = await _awaited(session, cluster, after, submission.after_jobs)
@@ -91,7 +89,7 @@ async def submit_job(
     if dry_run:
         check_backlog((await session.feed()).state, cluster, whole)
         await check_storable(session, prepared)
-        await session.warn_no_scheduler(for_jobs=True)
+        await session.warn_no_scheduler()
         steps = [
             _planned_row(session, step, prepared.definitions[step.name]) for step in whole.ordered_steps()
         ]
@@ -252,7 +250,7 @@ async def report_change(
     row = {"cluster": cluster, **job_rows.job_row(view)}
     await session.send({"submitted": row, **(about or {})})
     if not view.state.has_ended:
-        await session.warn_no_scheduler(for_jobs=True)
+        await session.warn_no_scheduler()
     return await wait_job(session, **awaited) if wait else row
 
 

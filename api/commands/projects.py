@@ -21,7 +21,7 @@ from api.commands import https_routes
 from api.commands.deploy import require_secret
 from api.commands.removal import close_routes, exposed_groups
 from api.commands.services import permitted_service, progress_lines
-from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Session, validating
+from api.commands.session import Json, Misused, Rejected, Session, validating
 from api.commands.trials import run_trials
 from api.commands.waiting import wait_showing
 from api.compose.project import FEATURES, ProjectSpec
@@ -46,10 +46,7 @@ from cluster.records import ServiceStatus
 from cluster.records.projects import Project
 from cluster.state import ClusterState, ServiceView
 from cluster.status.health import running_count, service_health
-from cluster.status.processes import may_have_older_scheduler, older_schedulers
-from journal.model.heartbeats import LEVEL, LEVEL_OF_1_1
 from journal.offers import Offer
-from journal.status import NodeStatus
 from schedulers.service.placing import desired_count
 
 UNCHANGED = "Nothing was changed."
@@ -75,7 +72,7 @@ async def apply_project(
 
     ``features``: those of the spec. An API that lacks one refuses the call.
     """
-    if unknown := set(features) - FEATURES.keys():
+    if unknown := set(features) - FEATURES:
         raise Misused(f"this API does not know the feature {min(unknown)[:60]}: upgrade it")
     with validating():
         try:
@@ -182,15 +179,6 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
                 way_out = "To run the file's commands as processes instead: `synod apply --processes`."
                 raise Rejected(why, f"{UNCHANGED} {way_out}")
             plan.notes.append(why)
-        if plan.runs_jobs:
-            level = LEVEL_OF_1_1 if plan.lends_volumes else LEVEL
-            await session.require_new_schedulers(["the command before a release"], level)
-        if plan.held_for_hosts:
-            await _check_held_updates(session, plan, is_rollback=bool(wishes.releases))
-        if wishes.take_over:
-            await session.require_new_schedulers(["--take-over"])
-        if plan.hands_over and plan.offer is not None:
-            await _require_new_schedulers(session)
         return None if dry_run or (plan.trials and not is_tried) else plan.offer, plan
 
     await https_routes.check(session, cluster, spec, wishes.team)
@@ -250,29 +238,6 @@ def _refuse_renaming(session: Session, state: ClusterState, cluster: str, spec: 
                     f"{UNCHANGED} To keep its data, apply its file with `-p {former}`."
                     f" To start a new project, give `-p {spec.name}`.",
                 )
-
-
-async def _check_held_updates(session: Session, plan: Plan, *, is_rollback: bool) -> None:
-    """Refuse a label's move if a scheduler would ignore ``Service.outgoing``. A rollback only notes it."""
-    statuses = await session.statuses_until("scheduler")
-    if older_schedulers(statuses, LEVEL_OF_1_1) or may_have_older_scheduler(statuses):
-        gap = (
-            f"{min(plan.held_for_hosts)} is unavailable until its new service is healthy, because a scheduler"
-            " of an earlier release updates the old one at once"
-        )
-        if not is_rollback:
-            raise Rejected(gap, f"{UNCHANGED} Upgrade or stop that scheduler, or move only the label first.")
-        plan.notes.append(gap)
-
-
-async def _require_new_schedulers(session: Session) -> None:
-    replies = (await session.journal.statuses(timeout_s=STATUS_TIMEOUT_S)).values()
-    if may_have_older_scheduler([each for each in replies if isinstance(each, NodeStatus)]):
-        raise Rejected(
-            "data moves to another service, and a scheduler of an earlier release would start the new writer"
-            " beside the old one",
-            f"{UNCHANGED} Upgrade or stop every program of an earlier release that follows the cluster.",
-        )
 
 
 async def list_projects(session: Session, *, cluster: str, name: str = "") -> Json:

@@ -13,6 +13,7 @@ from cluster.ops import find_cluster, find_instance
 from cluster.records import InstanceStatus
 from cluster.records.backups import SNAPSHOT_ID, TIME_LIMIT_S_MAX, Action, BackupPlan, BackupRun
 from cluster.state import ClusterState, InstanceView
+from cluster.status import outdated
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused
 from cluster.storage.volumes import SHOWN, why_out_of_reach
@@ -73,8 +74,6 @@ async def restore_volume(
 
     def decide(state: ClusterState) -> tuple[Offer | None, Place]:
         target = _destination(state, cluster, plan.volume, to or _default(state, cluster, plan.volume, name))
-        if (source or not plan.series) and not backups.has_current_agent(state, cluster, target):
-            raise Rejected(f"the agent of instance {target[:SHOWN]} is too old for --into and --repository")
         run = BackupRun(
             action=Action.RESTORE,
             plan=plan,
@@ -165,4 +164,6 @@ def _destination(state: ClusterState, cluster: str, name: str, to: str) -> str:
 def _target(state: ClusterState, cluster: str, text: str) -> InstanceView:
     if not (view := find_instance(state, cluster, text)).connected:
         raise Rejected(f"the agent of instance {view.id[:SHOWN]} is not connected")
+    if outdated.has_outdated_agent(view):
+        raise Rejected(outdated.refusal(outdated.agent_of(view)))
     return view

@@ -134,7 +134,6 @@ async def put_schedule(
     await change(session.journal, feed, decide)
     row = _row(_find(session, feed.state, cluster, name))
     _note_update(session, name, given, stored, options, payer.team)
-    _note_pause(session, row, defaulted)
     await session.warn_no_scheduler()
     return row
 
@@ -174,10 +173,8 @@ async def put_job_schedule(
 
     await store(session, prepared, decide)
     _note_update(session, name, given, stored, options, prepared.job.team)
-    await session.warn_no_scheduler(for_jobs=True)
-    row = _row(_find(session, (await session.feed()).state, cluster, name))
-    _note_pause(session, row, defaulted)
-    return row
+    await session.warn_no_scheduler()
+    return _row(_find(session, (await session.feed()).state, cluster, name))
 
 
 async def _stored_options(session: Session, cluster: str, name: str) -> Options:
@@ -205,13 +202,6 @@ def _note_update(
         given = {**given, "team": team}
     for difference in differences(given, stored, {**options, "team": team}):
         session.note(f"synod: schedule {name}: {difference}")
-
-
-def _note_pause(session: Session, row: Json, defaulted: tuple[str, ...]) -> None:
-    """Commands of earlier releases send no ``defaulted``, and print that a paused schedule is due now."""
-    if row["paused"] and not defaulted:
-        name = row["name"]
-        session.note(f"synod: schedule {name}: it stays paused until `synod cron resume {name}`")
 
 
 def _timed(expression: str, options: Options, now: float) -> Schedule:

@@ -6,7 +6,7 @@ import inspect
 import re
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import MISSING, make_dataclass
 from functools import cache
@@ -20,13 +20,13 @@ from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT
 from api.aws.arns import Arns
 from api.aws.errors import NO_SHARE, unknown_operation
-from api.commands import AWS_SERVICES, OPERATIONS, REPEATS_MAX, SERVICE
+from api.commands import AWS_SERVICES, OPERATIONS, READS, REPEATS_MAX, SERVICE
 from cluster.codec import Record, on_wire
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.ops import ClusterError, find_cluster, near
+from cluster.status.outdated import outdated_programs, refusal
 from journal.client import Journal
 from journal.errors import JournalError
-from journal.model.heartbeats import LEVEL
 
 if TYPE_CHECKING:
     from agent.client.logs import LogReader
@@ -163,6 +163,8 @@ class Session(ABC):
 
     async def call(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
         """Run an operation, ours or AWS's. Raises ``ApiError``, ``ClusterError`` and ``JournalError``."""
+        if not operation.startswith((*READS, "Wait")):
+            await self._refuse_outdated()
         if service in AWS_SERVICES:
             return await self.invoke(service, operation, params)
         if service != SERVICE or operation not in OPERATIONS:
@@ -170,6 +172,11 @@ class Session(ABC):
         function = function_of(operation)
         result: Json = await function(self, **_arguments(function, params))
         return result
+
+    async def _refuse_outdated(self) -> None:
+        """Raise ``Rejected`` if a scheduler or an API runs that might misread what a command stores."""
+        if outdated := outdated_programs(await self.statuses_until("scheduler")):
+            raise Rejected(refusal(outdated[0]), "Nothing was changed.")
 
     def warn_unknown(self, kind: str, name: str, known: Collection[str]) -> None:
         """Warn of a name that nothing has now. It is not an error: it may have existed, or be about to."""
@@ -193,27 +200,27 @@ class Session(ABC):
         with self.suggesting("ecs:ListClusters"):
             find_cluster(state, name)
 
-    async def warn_no_scheduler(self, *, for_jobs: bool = False) -> None:
+    async def warn_no_scheduler(self) -> None:
         """A change that needs a scheduler is stored even if none is running: say so."""
-        if why := await self.no_scheduler(for_jobs=for_jobs):
+        if why := await self.no_scheduler():
             self.note(f"synod: {why}")
 
-    async def no_scheduler(self, *, for_jobs: bool = False) -> str:
+    async def no_scheduler(self) -> str:
         """Return that warning; empty if a scheduler is running."""
-        from cluster.status.processes import NO_JOB_SCHEDULER, lacks_job_scheduler, warnings
+        from cluster.status.processes import warnings
 
         statuses = await self.statuses_until("scheduler")
-        if alarm := next((it for it in warnings(statuses, self.wall()) if it.name == "no_scheduler"), None):
-            return alarm.text
-        return NO_JOB_SCHEDULER if for_jobs and lacks_job_scheduler(statuses) else ""
+        return next(
+            (alarm.text for alarm in warnings(statuses, self.wall()) if alarm.name == "no_scheduler"), ""
+        )
 
-    async def require_new_schedulers(self, keys: Sequence[str], level: int = LEVEL) -> None:
-        """Raise ``Rejected`` if a scheduler runs that would ignore what these keys of a job ask for."""
+    async def require_new_schedulers(self, feature: str) -> None:
+        """Raise ``Rejected`` if a scheduler runs that would ignore a feature that is new in this release."""
         from cluster.status.processes import older_schedulers
 
-        if keys and (older := older_schedulers(await self.statuses_until("scheduler"), level)):
+        if older := older_schedulers(await self.statuses_until("scheduler")):
             raise Rejected(
-                f"scheduler {older[0]} is of an earlier release, and would ignore {', '.join(keys)}",
+                f"scheduler {older[0]} is of an earlier release, and would ignore {feature}",
                 "Nothing was changed. Upgrade or stop it.",
             )
 

@@ -32,19 +32,10 @@ from api.ecs.calls import Call
 from api.ecs.find import definition_of, tags_of
 from api.ecs.strategies import items_of
 from cluster import keys, offers
-from cluster.batch.jobs import newer_keys
 from cluster.batch.submission import MAIN, Submission, SubmittedStep
 from cluster.containers import sandbox
 from cluster.containers.confinement import owner_of
-from cluster.containers.runtimes import (
-    DOCKER,
-    PROCESS,
-    RUNTIME,
-    RUNTIMES,
-    as_containers,
-    ignored_image,
-    kinds_in,
-)
+from cluster.containers.runtimes import DOCKER, PROCESS, as_containers, ignored_image, kinds_in
 from cluster.fit.strategies import problem_in
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.offers.by_content import Revisions, content_of, digested, needs_writing, using
@@ -54,10 +45,8 @@ from cluster.ops import ClusterNotFound
 from cluster.query import QueryInvalid
 from cluster.records import (
     ClusterStatus,
-    ConstraintType,
     DefinitionStatus,
     NetworkMode,
-    PlacementConstraint,
     QueuedRun,
     TaskDefinition,
     TaskOverride,
@@ -123,7 +112,6 @@ async def prepare(
         raise Misused("this API is of an earlier release, and would ignore a part of the job: upgrade it")
     if submission.after_jobs or submission.singleton:
         raise Misused("#SBATCH --dependency works only with `synod job run`; a schedule has --overlap")
-    await session.require_new_schedulers(newer_keys(submission.job()))
     payer, needs_share = payer_for(session, state, cluster, submission.team)
     family = family_of(session, cluster, payer.team, submission.name)
     if any(given.definition for given in submission.steps):
@@ -330,8 +318,6 @@ class _Checker:
             record = replace(record, container_definitions=processes)
         else:
             record = as_containers(record)
-        constraints = (*record.placement_constraints, _runs_on(runtimes.pop()))
-        record = replace(record, placement_constraints=constraints)
         if given.sandbox is not None:
             record = sandbox.sandboxed(record, given.sandbox)
         await self._require(rights.to_run_new(call.state, call.arns, self._cluster, record, self._teams))
@@ -388,12 +374,6 @@ def family_of(session: Session, cluster: str, team: str, name: str) -> str:
     if team or not session.permissions.may("ecs:RegisterTaskDefinition", f"task-definition/{family}:*"):
         family = f"{team or cluster}-{family}"
     return family[:255]
-
-
-def _runs_on(runtime: str) -> PlacementConstraint:
-    """For schedulers of earlier releases, which do not read the label."""
-    expression = f"attribute:{RUNTIME} == {runtime} or attribute:{RUNTIMES} exists"
-    return PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=expression)
 
 
 def _of_main(overrides: Mapping[str, Any] | None, definition: TaskDefinition) -> Mapping[str, Any] | None:

@@ -149,7 +149,7 @@ async def run_command(
                 capacity_provider_strategy=items,
                 **whose,
             )
-            await session.warn_no_scheduler(for_jobs=True)
+            await session.warn_no_scheduler()
             await queue_run(session, cluster, run, gang=gang, wait=wait)
             return {}
         place = partial(

@@ -14,12 +14,8 @@ from journal.util.lazy import dataclass
 GRACE, GRACE_S = "healthCheckGracePeriodSeconds", 600
 """Compose never stops an unhealthy container, so many files have a check that gives up before their program
 has started. Such a task would be replaced again and again. A value that was set by hand goes first."""
-FEATURES = {
-    "before": "the command before a release",
-    "https": "the label io.synod.https",
-    "secrets": "the project's secrets",
-}
-"""The fields that an API of an earlier release would silently drop, as people know them."""
+FEATURES = frozenset({"before", "https", "secrets"})
+"""Fields that a command names if it uses them, so that an API that would drop one refuses the call."""
 OWN_SECRET = "project-secret:"
 """Before a key of ``ProjectSpec.secrets``, it refers to that secret in a definition's ``secret_files``."""
 
@@ -57,7 +53,7 @@ class ProjectSpec(Record):
     inactive: tuple[str, ...] = ()
     """Services that the file has in profiles that are not active. As in Compose, they are left alone."""
     former_names: tuple[str, ...] = ()
-    """Other names that release 0.2.0 gave to these files' projects. None if the user named the project."""
+    """Data of 0.2.0: other names that it gave to this project. Empty if the user named the project."""
     start_first: tuple[str, ...] = ()
     """Services of the file that have ``order: start-first``, whether or not that can hold."""
     secrets: Mapping[str, str] = field(default_factory=dict, hash=False, repr=False)
@@ -71,4 +67,4 @@ class ProjectSpec(Record):
             "https": any(member.https for member in self.members),
             "secrets": self.secrets,
         }
-        return [name for name in FEATURES if used[name]]
+        return [name for name, is_used in used.items() if is_used]

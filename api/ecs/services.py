@@ -30,7 +30,7 @@ from api.ecs.run_task import (
     warn_of_image,
 )
 from api.ecs.security_groups import check_network, membership_for
-from api.ecs.staging import check_given, check_stageable, has_old_release, require_new_schedulers, staging_of
+from api.ecs.staging import check_given, check_stageable, has_old_release, staging_of
 from api.ecs.strategies import check_strategy
 from cluster import offers
 from cluster.autoscaling.composites import with_descendants
@@ -288,7 +288,6 @@ async def update_service(call: Call, *, amend: Amend | None = None) -> Mapping[s
     cluster = cluster_of(call)
     view = SERVICES.require(call, cluster, call.get("service", ""))
     deployment = deployment_id(call.api.rng.getrandbits(63))
-    await require_new_schedulers(call, view.service)
 
     def decide(state: ClusterState) -> Offer | None:
         now = SERVICES.require(call, cluster, view.name)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
 from cluster.deployments.fallback import trust_in
 from cluster.network.shifts import advanced, group_of_arn
@@ -14,14 +13,11 @@ from cluster.records import Service
 from cluster.records.pins import holds_data
 from cluster.records.staging import WHOLE, Pause, Stage, Staging
 from cluster.state import ClusterState, ServiceView
-from cluster.status.processes import older_schedulers
 from cluster.storage.handover import uses_of
 from cluster.storage.volumes import as_service_runs, volumes_of
-from journal.status import NodeStatus
 
 MINUTES_MAX, PAUSE_MINUTES_MAX, HOOKS_MAX = 1_440, 20_160, 10
 BAKE_MINUTES = 15
-STATUS_TIMEOUT_S = 1.0
 _STEPS = {
     "CANARY": ("canaryConfiguration", "canaryPercent", 0.1, 5.0, "canaryBakeTimeInMinutes", 10),
     "LINEAR": ("linearConfiguration", "stepPercent", 3.0, 10.0, "stepBakeTimeInMinutes", 6),
@@ -127,12 +123,3 @@ def has_old_release(state: ClusterState, view: ServiceView) -> bool:
     """Without tasks that have worked, a staged release would only hold up the repair."""
     running = {line.record.deployment for line in state.service_index(view.cluster, view.name).values()}
     return any(trust_in(view.rollout.deployment(name), view.service.desired_count) for name in running)
-
-
-async def require_new_schedulers(call: Call, service: Service) -> None:
-    """Raise ``ApiError`` if an update may be staged, and a scheduler runs that would roll it out at once."""
-    given = (call.get("deploymentConfiguration") or {}).get("strategy")
-    if (strategy := given or service.deployment_configuration.strategy) not in ("", "ROLLING"):
-        replies = (await call.api.journal.statuses(timeout_s=STATUS_TIMEOUT_S)).values()
-        if older := older_schedulers([reply for reply in replies if isinstance(reply, NodeStatus)]):
-            raise unsupported(f"Scheduler {older[0]} is of an earlier release, and knows no {strategy}.")

@@ -12,8 +12,7 @@ from cluster.codec import RecordInvalid
 from cluster.excerpt import Excerpt
 from cluster.feed import Feed
 from cluster.ops import ClusterError, near
-from cluster.records.bundles import FilesUse
-from cluster.records.jobs import PLAIN_DEPENDENCIES_MAX, PLAIN_STEPS_MAX, Attempt, Awaited, Dependency, Job
+from cluster.records.jobs import Attempt, Awaited, Dependency, Job
 from cluster.state import ClusterState, JobView
 from journal.client import Journal
 from journal.offers import prefix_range
@@ -128,17 +127,3 @@ def decoded_attempts(values: Iterable[bytes]) -> Iterable[Attempt]:
             yield Attempt.unpack(value)
         except RecordInvalid:
             continue
-
-
-def newer_keys(job: Job) -> list[str]:
-    """Return what a job's file says that programs below ``journal.model.heartbeats.LEVEL`` would ignore."""
-    uses = {
-        "checkpoint_every": any(it.checkpoint_every_s is not None for it in job.steps),
-        "files": any(it.files is FilesUse.ASKED for it in job.steps),
-        "max_memory": any(it.max_memory for it in job.steps),
-        "max_wait": any(it.max_wait_s for it in job.steps),
-        f"more than {PLAIN_STEPS_MAX} tasks or {PLAIN_DEPENDENCIES_MAX} dependencies": job.is_large,
-        "stop_after_failures": job.stop_after_failures or any(it.stop_after_failures for it in job.steps),
-        "values": any(it.values or it.numbers for it in job.steps),
-    }
-    return [key for key, is_used in uses.items() if is_used]

@@ -45,6 +45,7 @@ from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import At, ClusterState, InstanceView
 from cluster.state.indexes import PAGE_MAX
 from cluster.state.planned import less
+from cluster.status.outdated import OLDEST_RELEASE, WAY_FORWARD, has_outdated_agent
 from cluster.storage.volumes import Whereabouts, is_in_directory, volumes_of
 from journal.offers import Offer
 from journal.util.lazy import dataclass
@@ -289,6 +290,8 @@ class Judge:
         alive = view.alive.record
         if (alive.trouble or alive.refused_services or self.barred(view.cluster)) and self.trouble(view):
             return 0
+        if has_outdated_agent(view):
+            return 0
         left, claim = view.capacity.record, self.need.claim
         if MACHINE_ATTRIBUTE in view.attributes:
             if _is_being_stopped(self.state, view):
@@ -435,6 +438,9 @@ def _connected(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:
         yield Refusal("AGENT", "has no agent connected", "a connected agent")
     elif trouble := judge.trouble(view):
         yield Refusal("AGENT", trouble, "an agent that can start tasks")
+    elif has_outdated_agent(view):
+        reason = f"has an agent that is older than {OLDEST_RELEASE}. {WAY_FORWARD}"
+        yield Refusal("AGENT", reason, f"an agent of release {OLDEST_RELEASE} or later")
 
 
 def _not_avoided(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:

@@ -164,7 +164,7 @@ def lagging_balancers(state: ClusterState, port: int) -> dict[str, tuple[str, ..
     return {
         name: at.record.troubles
         for name, at in state.balancer_processes.items()
-        if at.record.listeners_revision is not None and at.record.listeners_revision < changed
+        if (at.record.listeners_revision or 0) < changed
     }
 
 
@@ -172,9 +172,7 @@ def silent_balancers(state: ClusterState, certificate: Certificate) -> dict[str,
     """Return the balancers that would not answer a host's challenge, each with the reason."""
     port, silent = settings_of(state).http_port, {}
     for name, process in serving_balancers(state).items():
-        if process.answers is None:
-            silent[name] = f"balancer {name} is of an earlier release"
-        elif challenge_mark(certificate) not in process.answers:
+        if challenge_mark(certificate) not in (process.answers or ()):
             why = _trouble_of(process.troubles, port) or f"it has no HTTP route at port {port}"
             silent[name] = f"balancer {name} does not answer challenges: {why}"
     return silent
@@ -184,7 +182,7 @@ def awaits_balancers(state: ClusterState, certificate: Certificate) -> bool:
     """Say whether a balancer that does not answer a host's challenge may be about to."""
     port, processes = settings_of(state).http_port, serving_balancers(state)
     silent = (processes[name] for name in silent_balancers(state, certificate))
-    return any(process.answers is not None and not _trouble_of(process.troubles, port) for process in silent)
+    return any(not _trouble_of(process.troubles, port) for process in silent)
 
 
 def is_unanswered(state: ClusterState, certificate: Certificate) -> bool:
@@ -208,6 +206,6 @@ def challenge_mark(certificate: Certificate) -> str:
 
 
 def is_served_everywhere(state: ClusterState, host: str) -> bool:
-    """Balancers of earlier releases do not tell. They redirect nothing, but take what others redirect."""
-    told = [process.secures for process in serving_balancers(state).values() if process.secures is not None]
+    """Say whether there are balancers, and each of them serves a host's certificate."""
+    told = [process.secures or () for process in serving_balancers(state).values()]
     return bool(told) and all(host in hosts for hosts in told)

@@ -279,17 +279,17 @@ class BalancerProcess(Record):
     usage: str = ""
     """Where it serves its history of requests, ``host:port``."""
     enforces_groups: bool = False
-    """Those of release 0.2.0 do not."""
+    """Upgrade from 1.1.0: always true, but its schedulers read it."""
     shifts: Mapping[str, Shift] | None = None
-    """By staged deployment. None: it is of an earlier release, and knows none."""
+    """By staged deployment. Upgrade from 1.1.0: never None, which it reads as unable to shift."""
     uid: int | None = None
-    """The user that its HAProxy runs as. Earlier releases do not say."""
+    """The user that its HAProxy runs as."""
     answers: tuple[str, ...] | None = None
-    """Whose ACME challenges it answers: see ``cluster.network.https``. None: it is of an earlier release."""
+    """Whose ACME challenges it answers: see ``cluster.network.https``. Never None, as ``shifts``."""
     secures: tuple[str, ...] | None = None
     """The hosts whose certificates from ACME it serves."""
     listeners_revision: int | None = None
-    """The newest change to a listener that its HAProxy has applied. Earlier releases do not say."""
+    """The newest change to a listener that its HAProxy has applied. None: it is older than 1.1.0."""
 
     @property
     def reached_at(self) -> str:

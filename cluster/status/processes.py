@@ -9,55 +9,43 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 
+from cluster.status.outdated import outdated_programs, refusal
 from journal.model.clocks import agree, majority_time, skew_text
-from journal.model.heartbeats import LEVEL, TTL_S
+from journal.model.heartbeats import LATEST_LEVEL, TTL_S
 from journal.status import Alarm, NodeStatus
 from journal.util.endpoints import host_of
 
 NO_SCHEDULER = "No scheduler is running"
-NO_JOB_SCHEDULER = "No scheduler of this version is running, and earlier ones do not start jobs: upgrade them"
-SCHEDULERS_TAIL, APIS_TAIL = b"cluster/", b"sqs/queue/"
-"""What these processes followed in releases without heartbeats, by which the nodes know them."""
 NAMES_SHOWN = 3
 
 
-def _is_missing(statuses: Collection[NodeStatus], program: str, followed: bytes | None) -> bool:
-    """Whether certainly no such process runs. ``followed``: what one of an earlier release would tail."""
+def _is_missing(statuses: Collection[NodeStatus], program: str) -> bool:
+    """Whether certainly no such process runs."""
     asked = {status.node for status in statuses}
     running = {peer.node for status in statuses for peer in status.peers if peer.connected}
     return (
         running <= asked
         and any(status.leader in asked for status in statuses)
         and any(status.uptime_s > TTL_S for status in statuses)
-        and all(status.time_ms and followed not in status.followed_by_older_clients for status in statuses)
         and not any(each.program == program for status in statuses for each in status.processes)
     )
 
 
-def lacks_job_scheduler(statuses: Collection[NodeStatus]) -> bool:
-    """Whether certainly no scheduler runs but those of releases without heartbeats, which know no jobs."""
-    return _is_missing(statuses, "scheduler", None)
-
-
-def may_have_older_scheduler(statuses: Collection[NodeStatus]) -> bool:
-    """Whether a client without heartbeats follows the cluster, as schedulers of those releases do."""
-    return any(SCHEDULERS_TAIL in status.followed_by_older_clients for status in statuses)
-
-
-def older_schedulers(statuses: Collection[NodeStatus], level: int = LEVEL) -> list[str]:
-    """Return the names of those that start jobs, and are below a level of ``journal.model.heartbeats``."""
-    heard = (each for status in statuses for each in status.processes)
-    return sorted({each.name for each in heard if each.program == "scheduler" and 0 < each.level < level})
+def older_schedulers(statuses: Collection[NodeStatus]) -> list[str]:
+    """Return the names of the schedulers whose feature level is below that of this release."""
+    heard = (heartbeat for status in statuses for heartbeat in status.processes)
+    return sorted({beat.name for beat in heard if beat.program == "scheduler" and beat.level < LATEST_LEVEL})
 
 
 def warnings(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:
     """Yield what an operator should know. ``now``: the caller's wall clock when the nodes answered."""
-    if _is_missing(statuses, "scheduler", SCHEDULERS_TAIL):
+    if _is_missing(statuses, "scheduler"):
         effect = "services, jobs, queued runs and schedules start no tasks"
         yield Alarm("no_scheduler", f"{NO_SCHEDULER}: {effect}. Start one with `synod scheduler`")
-    if _is_missing(statuses, "api", APIS_TAIL):
+    if _is_missing(statuses, "api"):
         effect = "AWS clients and the console get no response, and no events are delivered"
         yield Alarm("no_api", f"No API process is running: {effect}. Start one with `synod api`")
+    yield from (Alarm("outdated", refusal(process)) for process in outdated_programs(statuses))
     heard = (each for status in statuses for each in status.processes if each.problem)
     for name, problem in sorted({f"{each.program} {each.name}": each.problem for each in heard}.items()):
         yield Alarm("clock", f"{name}: {problem}")

@@ -14,17 +14,10 @@ from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import label_of, put_if
 from cluster.records import ContainerDefinition, DesiredStatus, InstanceStatus, LastStatus, ServiceStatus
-from cluster.records.backups import (
-    BACKUPS_2,
-    Action,
-    BackupPlan,
-    BackupReport,
-    BackupRun,
-    RepositoryCheck,
-    Step,
-)
+from cluster.records.backups import Action, BackupPlan, BackupReport, BackupRun, RepositoryCheck, Step
 from cluster.records.pins import Pinned
 from cluster.state import At, ClusterState, TaskView
+from cluster.status import outdated
 from cluster.storage.volumes import SHOWN, copies, locate, tasks_using, volumes_of_task
 from journal.offers import Delete, Offer, prefix_range
 
@@ -156,8 +149,6 @@ def next_backup(
         task, container = workplace(state, cluster, plan, home)
     else:
         to_stop(state, cluster, plan.volume, home, Action.BACKUP)
-    if why_all_kept(state, cluster, plan, home):
-        plan = replace(plan, keep=0)
     return home, BackupRun(
         action=Action.BACKUP,
         plan=plan,
@@ -170,18 +161,6 @@ def next_backup(
     )
 
 
-def why_all_kept(state: ClusterState, cluster: str, plan: BackupPlan, instance: str) -> str:
-    """Return why an agent must remove no snapshot: it would delete those of the plan's periods. Else ""."""
-    if not any(plan.kept_periods) or has_current_agent(state, cluster, instance):
-        return ""
-    return f"the agent of instance {instance[:SHOWN]} is too old to keep days, weeks or months"
-
-
-def has_current_agent(state: ClusterState, cluster: str, instance: str) -> bool:
-    view = state.instance(cluster, instance)
-    return view is not None and BACKUPS_2 in view.attributes
-
-
 def live_home(state: ClusterState, cluster: str, name: str) -> str:
     """Return the connected instance that has a volume's data. Raises ``BackupRefused``."""
     location = locate(state, cluster, Pinned(name=name, writes=False))
@@ -190,6 +169,8 @@ def live_home(state: ClusterState, cluster: str, name: str) -> str:
     view = state.instance(cluster, location.instance)
     if location.instance and (view is None or not view.connected):
         raise BackupRefused(f"the agent of its instance {location.instance[:SHOWN]} is not connected")
+    if view is not None and outdated.has_outdated_agent(view):  # it would remove snapshots that are to stay
+        raise BackupRefused(outdated.refusal(outdated.agent_of(view)))
     if location.instance not in copies(state, cluster, name):
         raise BackupRefused("it has no data")
     return location.instance

@@ -1,13 +1,12 @@
 """A node's list of the processes that recently sent it a heartbeat. PURE.
 
 A heartbeat is sent in a Status request and kept only in the node's memory. It is not replicated, so it costs
-no commit and needs no leader and no free disk. A node of an earlier release ignores it.
+no commit and needs no leader and no free disk.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from journal.util.text import printable
@@ -25,9 +24,7 @@ PROCESSES_MAX = 100
 TEXT_CHARACTERS_MAX = 300
 ERRORS_MAX = 10
 """Maximum errors listed per process."""
-PREFIXES_MAX = 64
-"""Maximum key prefixes that a node reports as tailed by clients that predate heartbeats; shortest first."""
-LEVEL, FIRST_LEVEL = 2, 1
+LEVEL_OF_1_0, FIRST_LEVEL = 2, 1
 """Feature levels (which record types a process understands) of release 1.0.0, and of those reporting none."""
 LEVEL_OF_1_1 = 3
 """The feature level of release 1.1.0."""
@@ -47,7 +44,7 @@ class Heartbeat(NamedTuple):
     errors: tuple[str, ...] = ()
     """The items that the process's control loops fail to reconcile, each with its error."""
     level: int = 0
-    """The process's feature level: which record types it understands. 0 if the node is too old to keep it."""
+    """The process's feature level: which record types it understands."""
     unsafe: tuple[str, ...] = ()
     """The process's unsafe settings, each with its remedy."""
 
@@ -67,7 +64,6 @@ class Heartbeats:
         self._latest: dict[str, dict[str, tuple[Heartbeat, float]]] = {program: {} for program in PROGRAMS}
         self._unsafe: dict[str, dict[str, tuple[list[str], float]]] = {program: {} for program in PROGRAMS}
         """For each program and name: the unsafe settings, and when to forget them."""
-        self._older_tails: Counter[bytes] = Counter()
 
     def receive(self, heartbeat: Heartbeat, now: float) -> None:
         latest = self._latest.get(heartbeat.program)
@@ -105,19 +101,6 @@ class Heartbeats:
     def alive(self, now: float) -> list[Heartbeat]:
         latest = (entry for of_program in self._latest.values() for entry in of_program.values())
         return sorted(heartbeat for heartbeat, received_at in latest if now - received_at <= TTL_S)
-
-    def older_tail_opened(self, prefixes: Iterable[bytes]) -> None:
-        """Note a tail of a client that predates heartbeats: it may be a scheduler or an API process."""
-        self._older_tails.update(prefixes)
-
-    def older_tail_closed(self, prefixes: Iterable[bytes]) -> None:
-        for prefix in prefixes:
-            self._older_tails[prefix] -= 1
-            if not self._older_tails[prefix]:
-                del self._older_tails[prefix]
-
-    def followed_by_older_clients(self) -> list[bytes]:
-        return sorted(self._older_tails, key=lambda prefix: (len(prefix), prefix))[:PREFIXES_MAX]
 
 
 def abridged(errors: Sequence[str], noun: str = "failing keys") -> tuple[str, ...]:

@@ -164,7 +164,7 @@ def trouble(
         return flaw and f"{what} {flaw}", missed_at
     try:
         backups.next_backup(state, cluster, plan, views, now)
-        why = "no scheduler of this release has started it"
+        why = "no scheduler has started it"
     except BackupRefused as refused:
         why = str(refused)
     return f"{what} was missed: {why}", now + LATE_S
@@ -211,7 +211,7 @@ def _require_agent(context: Context, view: RunView) -> None:
     ):
         raise BackupRefused(f"{agent} is not connected")
     if view.report is None and now > context.deadline(view.run.created_at, ANSWER_S):
-        raise BackupRefused(f"{agent} did not begin: it, or a node, may be of an earlier release")
+        raise BackupRefused(f"{agent} did not begin")
 
 
 def _clearing(state: ClusterState, view: RunView, now: float) -> Offer:

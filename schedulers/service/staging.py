@@ -127,9 +127,6 @@ def _advance(making: Making, *, is_whole: bool) -> Step | None:
     step = step_of(primary, progress.current)
     if step is None or primary.staging is None or making.awaits:
         return None
-    if any(it.shifts is None for it in _balancers(making)):
-        making.report_unable("a balancer is of an earlier release, and cannot shift requests: upgrade it")
-        return None
     position, steps = position_of(progress.current), steps_of(primary.staging)
     if not position.since or is_future(position.since, now):
         position = replace(position, since=now)

@@ -16,7 +16,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from api.apply.difference import changes as differences
 from api.apply.steps import CREATE, KEEP, UPDATE, Step
-from api.aws.errors import DENIED, UNKNOWN
+from api.aws.errors import DENIED
 from api.commands import SERVICE
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
@@ -298,10 +298,7 @@ def _scales(target: KeyTarget, cluster: str, name: str) -> bool:
         try:
             return bool(api.describe_scalable_targets(**named)["ScalableTargets"])
         except ClientError as error:
-            code = error.response["Error"].get("Code")
-            if code == UNKNOWN:  # an earlier release
-                return False
-            if code != DENIED:
+            if error.response["Error"].get("Code") != DENIED:
                 raise
     # This needs only ecs:DescribeServices.
     return bool(call(target, SERVICE, "DescribeService", {"cluster": cluster, "name": name}).get("scaling"))

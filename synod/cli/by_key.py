@@ -11,7 +11,7 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 from urllib.parse import quote, urlencode, urlsplit
 
 import click
@@ -24,6 +24,7 @@ from botocore.credentials import Credentials
 from api.aws.errors import UNKNOWN
 from api.commands import PATH, QUERY_CHARACTERS_MAX, READS
 from api.core.settings import EXEC_PATH, FILES_PATH, IMAGE_PATH, LOGS_PATH, REGION_DEFAULT
+from cluster.status.outdated import OLDEST_RELEASE, WAY_FORWARD
 from journal.util.trust import outside_context
 from synod.cli.api_client import KeyTarget
 from synod.cli.common import GRACE_S
@@ -101,7 +102,7 @@ def _received(
 ) -> dict[str, Any] | None:
     """Act on one line of a response; return the result if it holds that."""
     try:
-        message = json.loads(line)
+        message = json.loads(line, object_hook=partial(_Fields, api.url))
     except ValueError:
         message = None
     match message:
@@ -112,7 +113,8 @@ def _received(
         case {"note": str(note)}:
             click.echo(note, err=True)
         case {"classes": [str(), *_] as classes, "message": str(text), "hint": str(hint)}:
-            raise RemoteFailure(list(classes), text, hint)
+            is_unknown = text.startswith("this API ")
+            raise RemoteFailure(list(classes), text, _upgrade_hint(api.url) if is_unknown else hint)
         case {"__type": str(code), "message": str(text)} if code != UNKNOWN:
             raise api_failure(code, text, message.get("status", status))
         case dict() if status == httpx.codes.OK:
@@ -122,8 +124,26 @@ def _received(
         case _:
             why = f"the API at {api.url} did not run this command: {status} {line[:200]}"
             exit_code = UNAVAILABLE if status >= httpx.codes.INTERNAL_SERVER_ERROR else FAILED
-            raise CommandFailed(why, code=exit_code, hint="Is it Synod's API, and as new as this command?")
+            raise CommandFailed(why, code=exit_code, hint=f"Is it Synod's API? {_upgrade_hint(api.url)}")
     return None
+
+
+class _Fields(dict[str, Any]):
+    """An object of a response. No API tells its release, but one that is too old lacks fields."""
+
+    def __init__(self, url: str, fields: dict[str, Any]) -> None:
+        super().__init__(fields)
+        self._url = url
+
+    def __missing__(self, name: str) -> NoReturn:
+        why = f"the API has run this command, but its response has no field {name}"
+        raise CommandFailed(why, hint=_upgrade_hint(self._url))
+
+
+def _upgrade_hint(url: str) -> str:
+    return (
+        f"The API at {url} may be older than this command. Is it older than {OLDEST_RELEASE}? {WAY_FORWARD}."
+    )
 
 
 async def run_command(api: KeyTarget, cluster: str, wanted: Wanted) -> int:

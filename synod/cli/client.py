@@ -13,7 +13,7 @@ from typing import Any
 
 from synod.cli.api_client import KeyTarget
 from synod.cli.common import Target
-from synod.cli.failures import UNAVAILABLE, CommandFailed, code_of, unwrap
+from synod.cli.failures import UNAVAILABLE, CommandFailed, code_of
 from synod.cli.output import warn
 
 Json = dict[str, Any]
@@ -54,11 +54,6 @@ def call(
             if code_of(error) != UNAVAILABLE:
                 raise
             operation, params = receive.resume_after(error)
-
-
-def is_unknown_parameter(error: BaseException) -> bool:
-    """Say whether an API of an earlier release has refused a call, before it did anything."""
-    return "does not know the parameter" in str(unwrap(error))
 
 
 def _call_once(

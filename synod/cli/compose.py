@@ -16,7 +16,7 @@ from api.compose.builds import builds_of, with_images
 from api.compose.files import project_of, start_first
 from api.compose.load import File, Loaded, Source, default_files, load, project_name
 from api.compose.load.source import naming
-from api.compose.project import FEATURES, ProjectSpec
+from api.compose.project import ProjectSpec
 from api.compose.translate.grants import SecretFile
 from api.compose.translate.volumes import NOT_COPIED
 from api.files.json_text import InputInvalid
@@ -162,19 +162,11 @@ def apply_project(
 ) -> tuple[list[Step], list[str]]:
     """Have the API apply a project; return what that changes, and its notes.
 
-    ``asked``: flags of ApplyProject, which an earlier API must not get unless they are set.
+    ``asked``: flags of ApplyProject.
     """
     params = {"cluster": cluster, "spec": json.dumps(project.spec.to_map()), "team": team, "dry_run": dry_run}
-    params |= {name: True for name in asked if asked[name]}
-    if features := project.spec.features:
-        params["features"] = features
-    try:
-        result = call(target, SERVICE, "ApplyProject", params, waits=not dry_run)  # it may pull images
-    except CommandFailed as error:
-        if "does not know the parameter features" not in str(error):
-            raise
-        ignored = " and ".join(FEATURES[name] for name in features)
-        raise misuse(f"the API is of an earlier release, and would ignore {ignored}: upgrade it") from None
+    params |= {**asked, "features": project.spec.features}
+    result = call(target, SERVICE, "ApplyProject", params, waits=not dry_run)  # it may pull images
     return steps_in(result, project.source), result["notes"]
 
 

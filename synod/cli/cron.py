@@ -12,7 +12,7 @@ from click.core import ParameterSource
 
 from journal.util.text import printable
 from synod.cli.api_client import workload_options
-from synod.cli.client import AnyTarget, Json, call, is_unknown_parameter
+from synod.cli.client import AnyTarget, call
 from synod.cli.failures import misuse
 from synod.cli.job_file import submission_params
 from synod.cli.options import WholeDuration, examples, option, team_option
@@ -88,35 +88,21 @@ def add(
             raise misuse("--count cannot be combined with --job: its steps have their own")
         params = {name: how[name] for name in ("name", "expression", "timezone", "overlap", "deadline")}
         params |= submission_params(target, cluster_name, job_file, team=how.get("team") or None)
-        row = _put(target, "PutJobSchedule", {"cluster": cluster_name, **params}, defaulted)
+        row = call(
+            target, "synod", "PutJobSchedule", {"cluster": cluster_name, "defaulted": defaulted, **params}
+        )
     else:
         params = {"cluster": cluster_name, "command": command, "definition": definition, **how}
-        row = _put(target, "PutSchedule", params, defaulted)
+        row = call(target, "synod", "PutSchedule", params | {"defaulted": defaulted})
         if relative := _relative_script(command):
             warn(
                 f"each run starts in an empty directory, without {printable(relative)}:"
                 " give its path on the workers, or send files with --job"
             )
     when = f": next at {row['next']}" if row["next"] else " is due now"
-    if row.get("paused"):
+    if row["paused"]:
         when = f" stays paused until `synod cron resume {row['name']}`"
     emit(target.as_json, row, f"schedule {row['name']}{when}")
-
-
-def _put(target: AnyTarget, operation: str, params: Json, defaulted: Sequence[str]) -> Json:
-    if not params["name"]:  # it updates nothing
-        return call(target, "synod", operation, params)
-    try:
-        return call(target, "synod", operation, {**params, "defaulted": defaulted})
-    except Exception as error:
-        if not is_unknown_parameter(error):
-            raise
-    row = call(target, "synod", operation, params)
-    warn(
-        "warning: the API is of an earlier release: if the schedule existed, it is no longer paused,"
-        " and the options that you did not give have their defaults"
-    )
-    return row
 
 
 def _relative_script(command: Sequence[str]) -> str | None:

@@ -69,12 +69,10 @@ def expose(target: AnyTarget, cluster_name: str, ports: tuple[int, ...], **optio
     """
     if not (ports or options["https"]):
         raise misuse("Missing option '--port'.")
-    if not options["https"]:
-        del options["https"]  # an API of an earlier release does not know it
     routes = routes_of(options | {"certificate": ()} if options["remove"] else options)
     rows: dict[int, list[Json]] = {}
     for port, route in product(dict.fromkeys(ports or [https_port()]), routes):
-        waits = options["wait"] and (route is routes[-1] or "https" in options)
+        waits = options["wait"] and (route is routes[-1] or options["https"])
         params = {"cluster": cluster_name, **options, **route, "port": port, "wait": waits}
         try:
             result = call(target, "synod", "ExposeService", params, waits=waits)

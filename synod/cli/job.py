@@ -17,14 +17,7 @@ from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import until_interrupted
 from synod.cli.environment import environment_options
 from synod.cli.failures import DONE, FAILED, UNAVAILABLE, CommandFailed
-from synod.cli.job_calls import (
-    index_option,
-    job_argument,
-    run_operation,
-    step_argument,
-    those_given,
-    wait_option,
-)
+from synod.cli.job_calls import index_option, job_argument, run_operation, step_argument, wait_option
 from synod.cli.job_file import submission_params
 from synod.cli.job_template import template
 from synod.cli.options import Size, examples, option
@@ -82,7 +75,7 @@ def run_job(
         raise click.UsageError(f"--id cannot be combined with {'--dry-run' if dry_run else '--json'}")
     sizes = {key: str(value) for key in ("cpu", "memory", "count") if (value := given.pop(key)) is not None}
     of_file = {key: given.pop(key) for key in ("arguments", "environment", "name")} | {"sizes": sizes}
-    when = those_given(after=given.pop("after"), hold=given.pop("hold"))
+    when = {"after": given.pop("after"), "hold": given.pop("hold")}
     read_job = partial(submission_params, target, cluster_name, file, of_file, **given)
     if dry_run:
         from synod.cli.job_dry_run import show_dry_run
@@ -271,7 +264,7 @@ def fetch_outputs(
     job_id, state = checked(found["job"]), found["state"]
     with closing(Download(directory or Path(job_id), job_id, step, index)) as download:
         given |= {"job": job_id, "skip": download.begin(outputs)}
-        given |= {"with_failed": True} if failed else {}  # an older API lists none
+        given |= {"with_failed": True} if failed else {}  # Upgrade from 1.1.0: its API lists none
         if len(download.kept) < len(outputs):
             call(target, "synod", "GetJobOutputs", given, on_part=download.take, prints=True)
     if state == "SUCCEEDED":  # any other may still run, or be retried
@@ -297,7 +290,7 @@ def fetch_outputs(
     if not fetched and not kept:
         hint = "A task has an output once it has ended, if it wrote to $SYNOD_OUTPUT or a private directory."
         raise CommandFailed(f"job {job_id} is {state} and has no such output", hint=hint)
-    if unfinished := found.get("unfinished", state != "SUCCEEDED"):  # an older API does not count them
+    if unfinished := found.get("unfinished", state != "SUCCEEDED"):  # Upgrade from 1.1.0: not counted
         hint = f"`synod job show {job_id}` says why. Fetch again later, or name a step or an --index."
         said = f"{int(unfinished)} task{'s have' if unfinished > 1 else ' has'} not succeeded"
         raise CommandFailed(f"the outputs are incomplete: job {job_id} is {state}, and {said}", hint=hint)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
 from synod.cli import job_text
@@ -25,15 +23,10 @@ step_option = option("--step", default="", help="Only this step.")
 wait_option = option("--wait", is_flag=True, help="Show progress until the job has ended.")
 
 
-def those_given(**params: Any) -> Json:
-    """An older API refuses a parameter that it does not know, so it gets none that is not used."""
-    return {name: value for name, value in params.items() if value}
-
-
 def _cancelled(part: Json, done: str) -> str:
-    """An older API does not say whether anything was ``left`` to cancel."""
+    """Return what to say of a job that was asked to cancel: ``done``, unless nothing was left."""
     row = part["submitted"]
-    if part.get("left", row["ended_at"] is None):
+    if part["left"]:
         return done
     return "is unchanged" if row["ended_at"] is None else f"had already ended: {row['state']}"
 
@@ -75,5 +68,6 @@ def run_operation(
         job_text.show(result)
     if not waits:
         return DONE
-    has_lost_files = any(step.get("not_kept") for step in result["steps"])  # under an agent of release 1.1.0
+    # Upgrade from 1.1.0: under its agents, a task succeeds although its files were not kept.
+    has_lost_files = any(step.get("not_kept") for step in result["steps"])
     return DONE if result["state"] == "SUCCEEDED" and not has_lost_files else FAILED

@@ -10,16 +10,9 @@ from click.core import ParameterSource
 from api.commands import repeated
 from journal.util.text import printable
 from synod.cli.api_client import workload_options
-from synod.cli.client import AnyTarget, Json, call, is_unknown_parameter
+from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import CommandFailed
-from synod.cli.job_calls import (
-    index_option,
-    job_argument,
-    run_operation,
-    step_option,
-    those_given,
-    wait_option,
-)
+from synod.cli.job_calls import index_option, job_argument, run_operation, step_option, wait_option
 from synod.cli.options import YEAR_S, Duration, examples, option
 from synod.cli.output import emit, warn
 
@@ -49,20 +42,15 @@ def cancel_job(
 
     With --step or --index the rest of the job goes on.
     """
-    only = those_given(step=step) | repeated(index=index)
-    done = "is cancelling the selected tasks" if only else "is being cancelled"
+    only = {"step": step, **repeated(index=index)}
+    done = "is cancelling the selected tasks" if step or index else "is being cancelled"
     if more:
         _require_jobs(target, cluster_name, (name, *more), "cancelled", "To cancel one step, use --step.")
     for each in (name, *more):
         params = {"job": each, "reason": reason, "wait": wait and not more, **only}
         run_operation(target, "CancelJob", cluster_name, params, done)
     for each in (name, *more) if wait and more else ():
-        try:
-            run_operation(target, "WaitJob", cluster_name, {"job": each, **only})
-        except Exception as error:
-            if not is_unknown_parameter(error):
-                raise
-            run_operation(target, "WaitJob", cluster_name, {"job": each})
+        run_operation(target, "WaitJob", cluster_name, {"job": each, **only})
 
 
 def _require_jobs(target: AnyTarget, cluster: str, names: tuple[str, ...], done: str, hint: str) -> set[str]:
@@ -147,7 +135,7 @@ def retry_job(
     directory, unless the job has `files: true`.
     With --step or --index the job need not have ended.
     """
-    params = {"job": name, "wait": wait, **those_given(step=step), **repeated(index=index)}
+    params = {"job": name, "wait": wait, "step": step, **repeated(index=index)}
     return run_operation(target, "RetryJob", cluster_name, params, "is being retried")
 
 

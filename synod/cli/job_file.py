@@ -53,8 +53,7 @@ def submission_params(
 
     ``given``: the fields of ``synod.jobs.file.Given``. Changes that are None do not count.
     """
-    from cluster.batch.jobs import newer_keys
-    from journal.model.heartbeats import LATEST_LEVEL, LEVEL
+    from journal.model.heartbeats import LATEST_LEVEL, LEVEL_OF_1_0
     from synod.cli.job_files import NotSent, with_files
 
     load, changes = (
@@ -65,10 +64,9 @@ def submission_params(
         submission = with_files(target, cluster, replace(load(), **changes), _path_of(file), send)
     except NotSent:
         submission = replace(load(is_quiet=True, needs_directory=True), **changes)
-    level = {"level": LEVEL} if newer_keys(submission.job()) else {}
-    if submission.after_jobs or submission.singleton:
-        level = {"level": LATEST_LEVEL}
-    return {"submission": submission.to_params(), "owner": user_name(), **level}
+    # Upgrade from 1.1.0: its API refuses any level above that of 1.0.0.
+    level = LATEST_LEVEL if submission.after_jobs or submission.singleton else LEVEL_OF_1_0
+    return {"submission": submission.to_params(), "owner": user_name(), "level": level}
 
 
 def _path_of(file: str) -> str | None:

@@ -79,8 +79,7 @@ def with_files(
             raise
         if re.search("is not (authorized|a member)", str(error)) and not is_asked:
             raise NotSent from None  # the submission's own refusal says more
-        is_old = "has no operation" in str(error)
-        failure = CommandFailed("the API is of an earlier release: upgrade it") if is_old else error
+        failure = error
     why = printable(str(unwrap(failure)))
     if is_asked:
         raise CommandFailed(f"cannot send the job's files: {why}", code=code_of(unwrap(failure)) or FAILED)

@@ -256,7 +256,9 @@ def _remove_self(folder: MachineFolder, it: Machine) -> None:
 
 @machine.command(epilog=examples("sudo sh synod-1.1.0-x86_64-python3.15.run && sudo synod machine upgrade"))
 @option(
-    "--force", is_flag=True, help="Go on even if another server or a tunnel is unhealthy, or being upgraded."
+    "--force",
+    is_flag=True,
+    help="Go on even if another server is unhealthy or being upgraded, or a process is too old.",
 )
 def upgrade(force: bool) -> None:
     """Restart this machine's programs with the installed version.

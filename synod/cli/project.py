@@ -48,9 +48,9 @@ def show(target: AnyTarget, name: str | None, cluster_name: str) -> None:
     _show(target, found, [found])
     if not target.as_json:
         columns = ("name", "service", "definition", "running", "desired", "health")
-        rows = map(itemgetter(*columns, "health_reason"), (*found["members"], *found.get("outgoing", ())))
+        rows = map(itemgetter(*columns, "health_reason"), (*found["members"], *found["outgoing"]))
         next_table((*columns, "reason"), rows, right=("running", "desired"))
-        if releases := found.get("releases"):  # an earlier API has none
+        if releases := found["releases"]:
             next_table(("release", "state", "applied", "definitions"), map(_release_cells, releases))
 
 

@@ -9,7 +9,7 @@ from journal.client import Journal
 from journal.model.retention import DISK_PERCENT, HOURS, KEY, Retention
 from journal.status import NodeStatus
 from synod.cli.common import Target, target_options, with_journal
-from synod.cli.failures import CommandFailed, misuse, unavailable
+from synod.cli.failures import misuse, unavailable
 from synod.cli.options import Duration, Number, examples, option
 from synod.cli.output import emit, emit_table
 from synod.cli.status_warnings import retention_warnings
@@ -80,8 +80,6 @@ def set_retention(
         )
 
     async def run(journal: Journal) -> None:
-        if older := [str(status.node) for status in await _statuses(journal) if status.retention is None]:
-            raise CommandFailed(f"nothing was changed: upgrade node {', '.join(older)} first")
         await journal.put(KEY, wanted.pack(), label="set the retention")
 
     with_journal(target, run)

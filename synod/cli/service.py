@@ -119,7 +119,7 @@ def _deployed(target: AnyTarget, result: Json, detach: bool) -> None:
         line = f"service {row['service']}: deploying {row['definition']}"
     if row.get("awaits"):
         line = f"service {row['service']}: {row['awaits']}"
-    urls = result.get("urls", [url])  # an earlier API names only the first
+    urls = result["urls"] if url else []
     emit(target.as_json, row | ({"url": url, "urls": urls} if url else {}), line, *urls)
 
 

@@ -274,7 +274,7 @@ def _of_service(given: Json) -> Json:
         "pools": given["pools"],
         "healthy_after_s": given["healthy_after"],
         "grace_s": given["health_start_period"],
-        **({} if given["grace"] is None else {"lost_after_s": given["grace"]}),  # an older API refuses it
+        "lost_after_s": given["grace"],
     }
 
 

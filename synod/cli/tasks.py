@@ -142,15 +142,11 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
             if name not in ("cpu", "memory") or source(name) is not ParameterSource.DEFAULT
         }
     elif params["command"]:
-        del params["image"]  # an API of an earlier release would refuse it
         cwd = cwd and str(Path(cwd).absolute())
     else:
         raise misuse("Missing argument 'COMMAND...', or --image")
-    for name in ("networks", "pools"):
-        if not params[name]:
-            del params[name]  # likewise
     limits = params.pop("limits")
-    if params.pop("sandbox"):  # sent only then: an API that does not know it refuses the command
+    if params.pop("sandbox"):
         if cwd:
             raise misuse("--cwd cannot be combined with --sandbox: it has none of the machine's directories")
         params["sandbox"] = limits
@@ -232,8 +228,7 @@ def stop(
 
     Sends SIGTERM, then SIGKILL after their stop timeout.
     """
-    params = {"cluster": cluster_name, "tasks": tasks, "reason": reason, "wait": wait}
-    params |= {"scale_in": True} if scale_in else {}  # an earlier API does not know it
+    params = {"cluster": cluster_name, "tasks": tasks, "reason": reason, "wait": wait, "scale_in": scale_in}
     result = call(target, "synod", "StopTasks", params, waits=wait)
     if target.as_json:
         emit_json({"cluster": cluster_name, **result, "tasks": [_plain(row) for row in result["tasks"]]})

@@ -57,7 +57,7 @@ def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
     """List pinned volumes, with their location and problems."""
     document = call(target, "synod", "ListVolumes", {"cluster": cluster_name, "everything": everything})
     rows = [VolumeRow(**row) for row in document["volumes"]]
-    backups = document.get("backups")  # an earlier API does not say
+    backups = document["backups"]
     cells = [
         (
             row.name,
@@ -66,9 +66,7 @@ def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
             row.state,
             " ".join(row.services) or "-",
             " ".join(each[:SHOWN_INSTANCE] for each in row.other_copies) or "-",
-            backups.get(row.name, "not backed up")
-            if backups is not None and row.state != "unpinned"
-            else "-",
+            backups.get(row.name, "not backed up") if row.state != "unpinned" else "-",
         )
         for row in rows
     ]

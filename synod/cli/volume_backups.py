@@ -79,7 +79,7 @@ def backup(target: AnyTarget, name: str, off: bool, accept: bool, cluster_name: 
 
 
 def _given(**options: object) -> Json:
-    """An API of an earlier release refuses a parameter that it does not know, even an empty one."""
+    """Return the options that were given. The others get the operation's defaults."""
     return {name: value for name, value in options.items() if value}
 
 
@@ -110,7 +110,7 @@ def backups(target: AnyTarget, cluster_name: str) -> None:
         )
         for row in result["backups"]
     ]
-    cells += [(name, "not backed up", *"-----") for name in result.get("not_backed_up", ())]
+    cells += [(name, "not backed up", *"-----") for name in result["not_backed_up"]]
     headings = "volume", "state", "last backup", "due", "mode", "repository", "size"
     emit_table(target.as_json, result, headings, cells)
     for row in result["backups"]:

@@ -42,13 +42,18 @@ def containers(agents: Iterable[Path]) -> list[ProcessRef]:
     return list(_recorded(agents, "process.json"))
 
 
+def running_containers(agents: Iterable[Path]) -> list[Path]:
+    """Return the directories of the containers that run under these agents' folders."""
+    return list(_recorded(agents, "process.json").values())
+
+
 def supervisors(agents: Iterable[Path]) -> list[ProcessRef]:
     """Return the supervisors that live under these agents' folders."""
     agents = list(agents)
     logs = (log.name.split(".") for agent in agents for log in sorted(agent.glob("redo/supervisor.*.*")))
     shared = [(ProcessRef.of(int(pid)), start) for _, pid, start, *_ in logs if pid.isdecimal()]
     alive = [ref for ref, start in shared if ref is not None and ref.started.endswith(f":{start}")]
-    return [*alive, *_recorded(agents, "supervisor.json")]  # those of release 0.2.0
+    return [*alive, *_recorded(agents, "supervisor.json")]  # Data of 0.2.0: one for each container
 
 
 def _recorded(agents: Iterable[Path], name: str) -> dict[ProcessRef, Path]:
@@ -69,7 +74,7 @@ def note_tasks(agents: Sequence[tuple[Path, str]]) -> None:
 
     Call it before anything that they use is stopped: a task that loses its input may exit with 0.
     """
-    for container in _recorded([folder for folder, _socket in agents], "process.json").values():
+    for container in running_containers(folder for folder, _socket in agents):
         note_stop(str(container))
     for folder, socket in agents:
         if socket and (instance := instance_of(folder)):

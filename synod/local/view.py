@@ -56,7 +56,7 @@ class NodeView:
             said["alarms"] = [alarm.name for alarm in self.said.alarms]
             said["retention"] = self.said.retention and self.said.retention._asdict()
             said["processes"] = [heartbeat._asdict() for heartbeat in self.said.processes]
-            del said["followed_by_older_clients"], said["unsafe"], said["reports_unsafe"]  # for the warnings
+            del said["unsafe"], said["reports_unsafe"]  # for the warnings
             view = {**said, **view}
         return view
 

@@ -5,10 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-from agent.decide.paths import CUT_OFF
 from cluster.access.admission import GRANTED, grant_key
-from cluster.feed import follow
-from cluster.state import ClusterState
 from journal.client import Journal
 from journal.offers import Delete, Offer, Put
 from journal.once import statuses
@@ -17,7 +14,7 @@ from journal.security.credentials import TRUSTED, Credentials
 from journal.status import READY_LAG_SLOTS_MAX, NodeMember
 from synod.local.api import health
 from synod.local.processes import poll
-from synod.machine import encryption, enrol, host, roster, turns
+from synod.machine import encryption, enrol, host, outdated, roster, turns
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import SAY_S, TEND, Manager
 from synod.machine.plan import NODE_PORT, PROBE_PORTS, SERVER, Machine, options_of
@@ -176,11 +173,14 @@ def _unwell_voters(folder: MachineFolder, machine: Machine) -> list[str]:
 def upgrade(folder: MachineFolder, manager: Manager, say: Say, *, force: bool) -> None:
     """Restart the programs from this installation, each when the one before it is ready."""
     machine = folder.read()
+    if not force:
+        outdated.require_tasks_outside_unit(folder.path / "agent")
+        roster.on_journal(folder, outdated.require_current_programs)
     if SERVER not in machine.roles or force:
         _restart(folder, machine, manager, say)
         return
     _require_voters(folder, machine)  # the lock needs a majority, and would not say who is missing
-    roster.on_journal(folder, _require_tunnels)
+    roster.on_journal(folder, outdated.require_current_workers)
     with roster.sync_journal(folder) as journal, turns.upgrading(journal, machine.name):
         _require_voters(folder, machine)
         _restart(folder, machine, manager, say)
@@ -190,25 +190,6 @@ def _require_voters(folder: MachineFolder, machine: Machine) -> None:
     if problems := _unwell_voters(folder, machine):
         hint = "Nothing was restarted. Bring it back or remove it first; --force goes on without it."
         raise MachineError(f"another server is not healthy ({'; '.join(problems)})", hint)
-
-
-async def _require_tunnels(journal: Journal) -> None:
-    async with follow(journal) as feed:
-        state = feed.state
-    if broken := _broken_tunnels(state):
-        hint = "Nothing was restarted. Repair that first; --force goes on without it."
-        raise MachineError(f"the upgrade moves requests into WireGuard, but {broken[0]}", hint)
-
-
-def _broken_tunnels(state: ClusterState) -> list[str]:
-    """Return the faults of the tunnels that balancers will need. Those of 1.0.0 go around them."""
-    views = (view for cluster in state.cluster_names() for view in state.instances(cluster))
-    return [
-        f"on {view.record.host}, {view.alive.record.warning}"
-        for view in views
-        if view.alive and CUT_OFF in view.alive.record.warning
-        if (tunnel := view.record.tunnel) and tunnel.is_required and not tunnel.serves_host_ports
-    ]
 
 
 def _restart(folder: MachineFolder, machine: Machine, manager: Manager, say: Say) -> None:

@@ -52,7 +52,7 @@ def w(monkeypatch, autojump_clock):
         async def feed(self):
             return world
 
-        async def no_scheduler(self, for_jobs=False):
+        async def no_scheduler(self):
             return ""
 
         def note(self, text):

@@ -53,7 +53,6 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
             Heartbeat(beat.program, beat.name, beat.problem, errors=tuple(beat.errors), level=beat.level)
             for beat in reply.processes
         ),
-        followed_by_older_clients=tuple(reply.followed_by_older_clients),
         restored_from=reply.restored_from,
         history=reply.history,
         transport=reply.transport,

@@ -143,7 +143,7 @@ class Requests(ABC):
             keys=keys,
             packed=True,
             quiet=is_quiet,
-            knows_heartbeats=True,
+            knows_heartbeats=True,  # Upgrade from 1.1.0: its nodes take any other tail for a scheduler
             progress_ms=max(1, int(progress_interval_s * 1000)),
         )
         return self._tail(request)

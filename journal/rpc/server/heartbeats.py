@@ -44,7 +44,6 @@ def exchange(
     reply.unsafe.extend(
         pb.UnsafeSetting(**setting._asdict()) for setting in heartbeats.unsafe(time.monotonic())
     )
-    reply.followed_by_older_clients.extend(heartbeats.followed_by_older_clients())
 
 
 def _may_report_as(caller: Caller, program: str) -> bool:

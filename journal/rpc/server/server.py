@@ -142,7 +142,7 @@ class Server:
         unary |= {methods.STATUS: status, methods.ADMIN_STATUS: status}
         streams: dict[Method, StreamHandler] = {
             methods.SCAN_IN_PARTS: service.scan_in_parts,
-            methods.TAIL: Tails(self.edge, heartbeats).stream,
+            methods.TAIL: Tails(self.edge).stream,
         }
         duplex: dict[Method, DuplexHandler] = {
             methods.SUBMIT: submissions.stream,

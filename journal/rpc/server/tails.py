@@ -23,7 +23,6 @@ import msgpack
 from journal.commits import Interest, interest
 from journal.errors import InvalidRequest, RevisionCompacted
 from journal.limits import KEY_BYTES_MAX
-from journal.model.heartbeats import Heartbeats
 from journal.rpc.codec import pack_record
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import Edge, Writer
@@ -84,9 +83,8 @@ class _Content(NamedTuple):
 class Tails:
     """Serves the Tail RPC, which streams commits to clients."""
 
-    def __init__(self, edge: Edge, heartbeats: Heartbeats | None = None) -> None:
+    def __init__(self, edge: Edge) -> None:
         self._edge = edge
-        self._heartbeats = heartbeats or Heartbeats()
         self._runs: Runs[list[Piece]] = Runs(edge.node.tails, edge.node.space)
         self._last_message: tuple[tuple[object, ...], bytes] = (), b""
         """The message encoded last, by its fields. All tails that keep up send the same one."""
@@ -100,13 +98,10 @@ class Tails:
             raise InvalidRequest("in_parts", "cannot be combined with packed")
         hub = self._edge.node.tails
         hub.opened(is_quiet=request.quiet)
-        older = () if request.knows_heartbeats else tuple(request.prefixes)
-        self._heartbeats.older_tail_opened(older)
         try:
             await self._run(request, wanted, writer)
         finally:
             self._release_budget(writer)
-            self._heartbeats.older_tail_closed(older)
             hub.closed(is_quiet=request.quiet)
 
     async def _run(self, request: pb.TailRequest, wanted: Interest, writer: Writer) -> None:
