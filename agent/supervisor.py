@@ -28,8 +28,7 @@ came is in ``log.times``, ``log.1.times`` and so on (``Log.mark``). Output that 
 supervisor holds; ``supervisor.json`` has their numbers (``network_of``, ``variables_of``).
 
 It ignores signals, since any task can send one to its parent. If it is killed its containers go on, and the
-agent has another supervisor adopt them. Release 0.2.0 had a supervisor for each container, with the same
-files; that one passes SIGTERM on, and turns SIGUSR1 into SIGKILL.
+agent has another supervisor adopt them. The agent signals containers itself.
 
 Called with ``--beside FOLDER COMMAND…`` it runs a command as if in the container: in its control
 groups, with its user, limits, environment and working folder (health checks, ``synod exec``).

@@ -178,7 +178,7 @@ class ClosesPorts(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Link:
-    """What a runtime asks of its agent. Only the last fields have defaults, for earlier callers."""
+    """What a runtime asks of its agent."""
 
     hooks: HookRunner
     awsvpc_environment: Mapping[str, str]

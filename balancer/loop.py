@@ -65,7 +65,7 @@ FIRST_CHECKS_S = 3.0
 TTL_S = 10.0
 TROUBLES_MAX = 20
 EXEMPT = "machines-without-tunnel"
-"""The ``exempt`` of ``Tunnels.judge``, which only shrinks. A folder of an earlier release lacks this file."""
+"""The ``exempt`` of ``Tunnels.judge``, which only shrinks. Data of 1.0.0: its folder lacks this file."""
 
 
 @dataclass(eq=False)

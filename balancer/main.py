@@ -64,7 +64,7 @@ class BalancerOptions(ProgramOptions):
         return self.folder / NAME
 
     def probe_access(self) -> Access | None:
-        """Plain HTTP is served beside HTTPS: scrapers of release 0.2.0 had nothing else."""
+        """Return the listener's access: plain HTTP is served beside HTTPS, for the probes."""
         access = self.access()
         return access._replace(tls=Tls.ALLOW) if access else None
 

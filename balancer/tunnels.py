@@ -5,9 +5,8 @@ first address of its subnet, where its agent serves them too (``agent.decide.nat
 nowhere else: if the tunnel is down, a connection fails. Only HAProxy and the probes use gateways. Holds,
 health and security groups keep the machine's address, so a target stays the same one when its path changes.
 
-A target without a tunnel is refused, unless its group uses TLS. Three kinds are served with a warning, since
-an upgrade would otherwise cut them off: those whose agent is of an earlier release, those on a machine that
-had no tunnel when this balancer was upgraded, and addresses outside the cluster.
+A target without a tunnel is refused, unless its group uses TLS. Two kinds are served with a warning:
+addresses outside the cluster, and (data of 1.0.0) those on a machine that has had no tunnel since then.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ _NO_SUBNET = "their agent has no --task-subnet that other machines reach"
 _NO_WIREGUARD = "one of the two machines has no WireGuard; `synod status` says why"
 _OBSTACLES = (_NO_AGENT, _NO_SUBNET, _NO_WIREGUARD)
 _NO_ROUTE = "this machine's agent has no tunnel to them; `synod status` says why"
-_OLD_AGENT = "their agent is too old: upgrade it"
+_NO_GATEWAY = "their agent does not serve host ports in the tunnel; `synod status` says why"
 _OUTSIDE = "no agent of this machine's cluster runs there: use a target group with HTTPS or TLS"
 
 Instance = tuple[str, str]
@@ -88,7 +87,7 @@ class Tunnels:
             address: _gateway(worker.record.task_subnet)
             for address, worker in self._by_address.items()
             if self._requires(address) and not self._obstacle(worker)
-            if worker.tunnel.serves_host_ports or address in used  # an old program may drop the field
+            if worker.tunnel.serves_host_ports
         }
         """By a machine's address, where its host ports are reached."""
         # HAProxy may still have a gateway that is no longer needed, even from an earlier balancer process.
@@ -124,13 +123,13 @@ class Tunnels:
         """Add the gateways, refusals and warnings.
 
         ``tunnelled``: the subnets that this machine routes into its tunnel now. ``exempt``: the addresses
-        of machines that have lacked a tunnel ever since an earlier release ran this balancer.
+        of machines that have lacked a tunnel ever since 1.0.0 or earlier ran this balancer.
         """
         refused: dict[Place, str] = {}
         names: dict[tuple[bool, str], set[str]] = {}
         for target, worker, cause in self._without_tunnel(wanted, tunnelled):
             address, name = (worker.record.reached_at, worker.label) if worker else (target.address,) * 2
-            is_refused = cause == _NO_ROUTE or (cause in _OBSTACLES and address not in exempt)
+            is_refused = cause in (_NO_ROUTE, _NO_GATEWAY) or (cause in _OBSTACLES and address not in exempt)
             names.setdefault((is_refused, cause), set()).add(name)
             if is_refused:
                 refused[place_of(target)] = _message({name}, cause, is_refused=True)
@@ -162,7 +161,7 @@ class Tunnels:
         if obstacle := self._obstacle(worker):
             return obstacle
         if target.address == worker.record.reached_at and target.address not in self.gateways:
-            return _OLD_AGENT
+            return _NO_GATEWAY
         # After a boot, a router that knows the subnets would carry the requests until the agent is up.
         return "" if worker.record.task_subnet in tunnelled else _NO_ROUTE
 

@@ -111,7 +111,7 @@ def _of_task(state: ClusterState, aliases: _Aliases, cluster: str, task: str) ->
 
 
 def _of_process(state: ClusterState, process: str) -> Result:
-    """Its user has an offer of its own, because nodes of earlier releases refuse that record."""
+    """Publish a balancer's user, and then the balancer as a member."""
     kinds = Kind.BALANCER_USER, Kind.BALANCER_MEMBER
     old_user, old_member = (at.record if (at := state.records(kind).get(process)) else None for kind in kinds)
     member = balancer_member(state, process, old_member)

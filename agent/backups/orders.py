@@ -50,7 +50,7 @@ class Orders:
         self._must_clean = trio.Event()
 
     async def run(self) -> None:
-        """Nodes of an earlier release refuse the tail, so it is tried again until they are upgraded."""
+        """Carry out this instance's runs until cancelled. A tail that fails is opened again."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._clean)
             log = partial(self._keeper.log.info, "backups.not_followed")

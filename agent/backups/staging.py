@@ -39,7 +39,7 @@ class Filling(NamedTuple):
 
 
 def filling_of(keeper: VolumeKeeper, volume: str) -> Filling | None:
-    """Return None if no restore has marked the volume, or one of 1.0.0 has, or a power cut tore the mark."""
+    """Return None if no restore has marked the volume, or the mark is torn, or is data of 1.0.0."""
     try:
         snapshot, runtime, labels, staging = json.loads(keeper.note_of(volume))
     except ValueError:

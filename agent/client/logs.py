@@ -131,7 +131,7 @@ class LogReader(trio.abc.AsyncResource):
             if self._silent is not None:
                 self._silent[home.cluster, home.id] = why
             raise LogsAway(why) from error
-        if response.status_code in (httpx.codes.GONE, httpx.codes.NOT_FOUND):
+        if response.status_code == httpx.codes.GONE:
             return None
         return _lines_in(response, where, home.record.logs)
 

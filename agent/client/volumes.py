@@ -44,7 +44,7 @@ class Inspected:
     labels: Mapping[str, str] = field(default_factory=dict)
     portable: bool = True
     keeps_attributes: bool = False
-    """Whether the agent copies extended attributes and ACLs. Those up to 1.1.0 do not."""
+    """Whether the agent copies extended attributes and ACLs. Upgrade from 1.1.0: its agents do not."""
     users: list[str] = field(default_factory=list)
 
 

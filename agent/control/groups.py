@@ -1,7 +1,7 @@
 """Enforces the security groups of an agent's tasks: loads what ``agent.decide.groups`` compiles.
 
-It has a tail of its own, from the first task that belongs to a group or subnet: most agents never need it,
-and nodes of an earlier release refuse it. Without the journal, or the agent, the last rules stay.
+It has a tail of its own, from the first task that belongs to a group or subnet: most agents never need it.
+Without the journal, or the agent, the last rules stay.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ class Groups:
     async def _await_balancer(self, journal: Journal) -> None:
         """Even without members here, a balancer's neighbours must not pass for it on other machines."""
         while True:
-            with suppress(JournalError, OSError):  # nodes of release 0.2.0 refuse the read
+            with suppress(JournalError, OSError):
                 async with follow(journal, [Kind.BALANCER_MEMBER.key()]) as feed:
                     seen: Mapping[str, object] = {}
                     while not self.site.balancers(feed.state):

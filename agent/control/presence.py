@@ -157,9 +157,9 @@ class Presence:
             self._alive = replace(self._alive, refused_services=services)
             self._trouble_changed.set()
 
-    def set_tunnel(self, tunnel: Tunnel, registered: Tunnel | None = None) -> None:
-        """Have this in the registration. ``registered``: what it has; old programs drop new fields."""
-        if tunnel != self.wanted.tunnel or registered not in (None, tunnel):
+    def set_tunnel(self, tunnel: Tunnel) -> None:
+        """Have this in the registration."""
+        if tunnel != self.wanted.tunnel:
             self.wanted = replace(self.wanted, tunnel=tunnel)
             self._registration_changed.set()
 

@@ -39,7 +39,7 @@ class Inspections:
     def with_confirmation(
         self, status: TaskStatus, local: LocalTask, before: TaskStatus | None
     ) -> TaskStatus:
-        """Say whether a running task is confirmed, unless an older agent has reported it as running."""
+        """Say whether a running task is confirmed. Data of 1.0.0: one that was not asked stays so."""
         if not local.task.confirm_after_s or status.last_status is not LastStatus.RUNNING:
             return status
         if before and before.last_status is LastStatus.RUNNING and before.is_confirmed is not False:

@@ -189,7 +189,7 @@ def warning(machines: Mapping[str, ContainerInstance], own: Tunnel, faulty: Coll
 
 def _cause(own: Tunnel, theirs: Tunnel | None) -> str:
     if theirs is None:
-        return "that needs WireGuard, and the agent there is too old: upgrade it"
+        return "that needs WireGuard, and the agent there has not registered a tunnel"
     if own.why_not:
         return f"that needs WireGuard, and here {own.why_not}"
     if theirs.why_not:

@@ -385,7 +385,7 @@ def _follow_machine(view: View, plan: _Plan, here: _Here) -> bool:
         plan.actions.append(WriteDown(stopped))
         return True
     is_running = any(state.phase is Phase.RUNNING for state in here.states.values())
-    if boots.current and not local.boot and (is_running or here.is_untouched):  # from before an upgrade
+    if boots.current and not local.boot and (is_running or here.is_untouched):  # Data of 0.3.0.dev0
         plan.actions.append(WriteDown(replace(local, boot=boots.current)))
     return False
 

@@ -61,8 +61,8 @@ class Setup:
     """Observed only."""
     routes: frozenset[Route] = frozenset()
     sources: frozenset[IPv4Network] = frozenset()
-    """Whose marked packets the rule sends to the table. Earlier releases name the task subnet, which misses
-    replies from host ports: those are routed before NAT gives them the gateway's address."""
+    """Whose marked packets the rule sends to the table. Data of 1.0.0: its rule names the task subnet,
+    which misses replies from host ports: those are routed before NAT gives them the gateway's address."""
 
     @property
     def tunnelled(self) -> set[IPv4Network]:

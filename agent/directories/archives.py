@@ -218,7 +218,7 @@ def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lam
 
 
 def as_array(output: Path) -> None:
-    """Make an array's only output, which 1.0.0 had in ``STEP``, appear in ``STEP/0`` too.
+    """Make an array's only output, which is in ``STEP``, appear in ``STEP/0`` too.
 
     One link does that. With a link for each entry ``cp -r`` would copy links, and with hard links ``find``
     would see every file twice.

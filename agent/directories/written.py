@@ -71,7 +71,7 @@ def find_written(local: LocalTask, home: Path, tick: Callable[[], None], spare_b
 
 
 class _Search:
-    """Of one directory. All of a copy without a manifest is new: a sandbox's, or one that 1.1.0 made."""
+    """Of one directory. All of a copy without a manifest is new: a sandbox's, or data of 1.1.0."""
 
     def __init__(self, tree: Tree, local: LocalTask, tick: Callable[[], None], spare_bytes: int) -> None:
         assert local.task.job is not None

@@ -94,7 +94,7 @@ class TaskCredentials(Feature):
         }
         if self._relay is None:
             return replace(given, variables=variables)
-        # Tasks have had operators' roles since 0.2.0, and may call AWS itself with keys that we cannot see.
+        # A task with an operator's role may call AWS itself with keys that we cannot see.
         settings = sdk.settings(url, self._names.region) if secret.startswith(FROM_IAM) else {}
         variables["SYNOD_API_URL"] = url
         return replace(given, variables=variables, sdk_settings=settings, account=self._names.account)

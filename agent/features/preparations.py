@@ -51,7 +51,7 @@ class Preparations(Feature):
         await repeat(self._follow, FOLLOW_AGAIN_S, JournalError, failed)
 
     async def _follow(self) -> None:
-        """A tail of its own: nodes of an earlier release refuse it, and tasks must not depend on it."""
+        """Follow the requests by a tail of its own, so that tasks do not depend on it."""
         prefix, listed = Kind.PREPARATION.key(*self._names), set[bytes]()
         async with self.context.journal.tail(None, [prefix], snapshot=True) as tail:
             async for message in tail:

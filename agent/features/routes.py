@@ -125,7 +125,7 @@ class Routes(Feature):
         self._own = replace(self._own, public_key=key, why_not=why_not)
 
     async def _look_for_old_rule(self) -> None:
-        """Balancers must wait until an earlier release's rule is replaced, but not at every restart."""
+        """Data of 1.0.0: balancers must wait until its rule is replaced, but not at every restart."""
         with suppress(OSError):
             self._own = replace(self._own, serves_host_ports=(await self._look()).sources <= {ANYWHERE})
 
@@ -229,7 +229,7 @@ class Routes(Feature):
         elif self._warning and not warning:
             log.info("network.whole")
         self._warning = warning
-        presence.set_tunnel(own, here.tunnel if (here := machines.get(self._instance)) else None)
+        presence.set_tunnel(own)
         presence.set_warning(warning, source="routes")
         is_unfit = own.is_required and own.why_not
         presence.set_trouble(

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import field, replace
 from functools import partial
-from http import HTTPStatus
 
 import trio
 
@@ -20,11 +18,8 @@ from agent.serve.sampler import Key, Sampler
 from cluster.measure import shapes
 from cluster.measure.recorder import READERS, Recorder
 from cluster.records import TaskStatus
-from journal.http import Reply, Request, json_reply, text
 from journal.util.lazy import dataclass
 
-PATH = "/usage"
-"""Only the console of release 0.2.0 asks for it, during an upgrade."""
 JOBS_S = 1.0
 
 
@@ -84,15 +79,4 @@ class Usage(Feature):
         self._used.pop(local.id, None)
 
     def routes(self) -> Mapping[str, Route]:
-        return {shapes.PATH: Route(self._recorder.respond, READERS), PATH: Route(self._of_task)}
-
-    async def _of_task(self, request: Request) -> Reply:
-        """Answer ``?task=ID`` with sums over its containers."""
-        task, containers = request.query.get("task", ""), self.context.agent.machine.containers
-        states = [state for (owner, _), state in containers.items() if owner == task]
-        uses = [use for state in states if (use := await self.context.stats(state))]
-        if not uses:
-            return text("not found: no such task runs here", HTTPStatus.NOT_FOUND)
-        used_ns = sum(use.get("cpu_stats", {}).get("cpu_usage", {}).get("total_usage", 0) for use in uses)
-        memory = sum(use.get("memory_stats", {}).get("usage", 0) for use in uses)
-        return json_reply({"time": time.time(), "cpuSeconds": used_ns / 1e9, "memoryBytes": memory})
+        return {shapes.PATH: Route(self._recorder.respond, READERS)}

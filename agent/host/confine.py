@@ -135,7 +135,7 @@ def unconfined_specs(task: Path) -> Iterator[dict[str, Any]]:
     for file in (*task.glob("[!.]*/spec.json"), *task.glob("[!.]*/restart.*/spec.json")):
         spec, process = read_json(file) or {}, read_json(file.with_name("process.json"))
         is_left = is_alive(process) if process else not exists(file.with_name("exit.json"))
-        is_confined = spec.get("isConfined", spec.get("noNewPrivileges"))  # earlier agents wrote only that
+        is_confined = spec.get("isConfined", spec.get("noNewPrivileges"))  # Data of 1.1.0
         if is_left and spec.get("user") and spec["user"][0] != 0 and not is_confined:
             yield spec
 

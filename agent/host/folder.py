@@ -99,7 +99,7 @@ class Identity:
         return self.runtime.split(",")
 
     def runtime_of(self, record: Mapping[str, Any]) -> str:
-        """Return a task's runtime, given its ``task.json``. Earlier releases did not write it there."""
+        """Return a task's runtime, given its ``task.json``. Data of 0.2.0: it is not there."""
         return str(record.get("runtime") or self.began_with or self.runtimes[0])
 
 
@@ -394,7 +394,7 @@ def _recover(path: Path) -> None:
 
 
 def _is_marked(path: Path) -> bool:
-    """Say whether the last agent here kept a redo log. Release 0.2.0 leaves an older log stale."""
+    """Say whether the last agent here kept a redo log. Data of 0.2.0: any log is stale."""
     return bool((read_json(path / "agent.json") or {}).get("hasRedoLog"))
 
 

@@ -23,7 +23,7 @@ def token_of(key: str, task: str) -> str:
 class MetadataKey(NamedTuple):
     key: str
     earlier: list[str]
-    """The tasks that an earlier release started. Their containers have URLs without a token."""
+    """Data of 1.1.0: the tasks that it started. Their containers have URLs without a token."""
 
     @classmethod
     def load(cls, folder: Path) -> Self:

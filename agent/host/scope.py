@@ -6,8 +6,6 @@ group, which the kernel refuses while that group passes controllers on.
 
 No unit file may name the scope. If one does while it does not exist, and a unit directory has changed, then a
 question about it makes systemd 257 load and announce it without end, and start no other unit meanwhile.
-
-It imports little, since ``vacate`` runs at each stop of an agent.
 """
 
 from __future__ import annotations
@@ -60,24 +58,18 @@ class Scope:
     systemd ends a scope that is empty, so a ``cat`` stays in it until this process closes its input, or dies.
     """
 
-    def __init__(self, root: Path, unit: str, *, is_unit_stopping: bool = False) -> None:
+    def __init__(self, root: Path, unit: str) -> None:
         """``root``: the mount of version 2. ``unit``: the agent's, if it has one. Raises ``OSError``."""
         if os.geteuid() != 0:
             raise OSError("only root can have a scope")
         # The second stops tasks for an agent that is down (``synod.machine.shutdown``).
         stoppers = unit and f"{unit} {unit.removesuffix('.service')}.shutdown.service"
-        # A start waits for the stop of any unit that it is ordered with, and that stop may be waiting for us.
-        self._root, self._before = root, "" if is_unit_stopping else stoppers
+        self._root, self._before = root, stoppers
         self._name = f"{(unit.removesuffix('.service') or 'synod').replace('@', '-')}-tasks.scope"
         self._lock = threading.Lock()
         if read_or_empty(UNITS / SLICE) != _SLICE_UNIT:
             (UNITS / SLICE).write_text(_SLICE_UNIT)
         self.group, self._holder = self._open()
-        if is_unit_stopping:
-            (drop_ins := UNITS / f"{self._name}.d").mkdir(exist_ok=True)
-            (drop_ins / "order.conf").write_text(f"[Unit]\nBefore={stoppers}\n")
-            with suppress(OSError):  # then the next reload does it
-                _systemctl("daemon-reload")
 
     def keep(self) -> None:
         """Create it again if it was stopped. Raises ``OSError``."""

@@ -1,4 +1,4 @@
-"""The streams that earlier agents archived, and how the store's streams are listed beside them.
+"""Data of 0.2.0: the streams that its agents archived, and how the store's streams are listed beside them.
 
 An archived stream has a directory, ``<task>.<container>``, with its lines in compressed parts and
 ``stream.json``; without that file it is an interrupted copy. Nothing is written in this format any more:

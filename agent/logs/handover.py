@@ -5,7 +5,7 @@ A log is named by ``task`` and ``container``, and by its task's ``cluster`` once
 ``GET /v1/parcels`` lists all logs here; with a name it returns that log's ``Parcel``.
 ``PUT /v1/moved`` stores a ``Kept`` with its parcel, as a job's log is moved; ``PUT /v1/pages`` stores a
 ``Page`` of any other, and answers with the ``Position``. ``GET /v1/moved`` with a name reads one, with the
-parameters of ``Wanted``: 410 if it is not here, because 404 is the answer of an earlier release.
+parameters of ``Wanted``: 410 if it is not here.
 A ``PUT`` gets 507 if the agent's options or its disk rule it out. ``GET /v1/streams`` includes moved logs
 only for callers who may read them.
 """

@@ -53,7 +53,7 @@ from agent.supervision.isolation import hold_variables, network_of
 from agent.supervision.state import boot_id, is_alive, put_text, read_json, start_time, write_json
 from agent.task_hooks import STANDALONE, Link
 from cluster.records import HealthCheck, NetworkBinding
-from journal.program.pidfd import open_pidfd, send_signal
+from journal.program.pidfd import open_pidfd
 from journal.util.files import exists
 
 POLL_S = 0.05
@@ -81,7 +81,7 @@ class ProcessRuntime:
     ) -> None:
         """``network``: for tasks that have one of their own; None: they are in this machine's.
 
-        ``ignores_fields``: those that a process cannot obey, as earlier releases did.
+        ``ignores_fields``: those that a process cannot obey. Data of 1.1.0: its agents keep doing so.
         """
         self._folder = folder.resolve()
         self._environment = dict(environment or {})
@@ -214,11 +214,6 @@ class ProcessRuntime:
         if phase is not Phase.RUNNING:
             return phase is Phase.STOPPED
         folder = self._attempt_folder(task, container)[0]
-        handle = _pidfd(read_json(f"{folder}/supervisor.json"))
-        if handle is not None:  # one of release 0.2.0, which has only this container
-            with _Closing(handle), suppress(ProcessLookupError):
-                send_signal(handle, signal.SIGUSR1 if kill else signal.SIGTERM)
-            return True
         process = read_json(f"{folder}/process.json")
         # The group can outlive its first process. It is the container's unless another has got that number.
         if process is None or start_time(process["pid"]) not in (None, process["startTime"]):
@@ -299,9 +294,7 @@ class ProcessRuntime:
         is_orphan = exists(folder / "output") and not _is_locked(folder) and is_alive(process)
         if is_orphan and await self._supervisors.request(folder, {}, adopts=True):
             return
-        handle = _pidfd(read_json(f"{folder}/supervisor.json"))
-        if handle is None:
-            handle = _pidfd(process)
+        handle = _pidfd(process)
         if handle is None:
             await trio.sleep(POLL_S)  # it is between two of its files, or there are no pidfds
             return

@@ -37,7 +37,7 @@ from journal.util.files import exists
 
 ROOT = "v4"
 PORT_FILE, OWN_PORT_FILE = "metadata.json", "metadata-own.json"
-"""Where the port is kept: by earlier releases, which had one runtime; and for the network of its tasks."""
+"""Where the port is kept: for the only runtime, in data of 0.1.0; and for the network of its tasks."""
 IP_FREEBIND = 15
 """Linux's number of it, which Python does not name."""
 BACKLOG = 128

@@ -1,6 +1,6 @@
 """The permissions of a job's files, in the order of their manifest. PURE.
 
-They are in the job's record, because agents of 1.0.0 refuse a manifest that has more than theirs.
+They are in the job's record, and so are no part of the manifest's digest.
 """
 
 from __future__ import annotations

@@ -87,7 +87,7 @@ def start(
         spec = json.loads(text)
         variables = read_variables(held["variables"]) if "variables" in held else {}
         spec["env"].update(variables)
-        # Without a start time, an agent of release 0.2.0 sends no signals here that are meant for one task.
+        # Data of 0.2.0: a start time here means a supervisor in its only container's network.
         claim = {
             **shared.identity,
             "startTime": None,

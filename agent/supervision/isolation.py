@@ -111,7 +111,7 @@ def network_of(folder: str) -> int | None:
 def variables_of(folder: str) -> dict[str, str]:
     """Return the variables of the container of a folder that are in no file on disk."""
     supervisor = read_json(f"{folder}/supervisor.json") or {}
-    if "shared" not in supervisor:
+    if "shared" not in supervisor:  # Data of 0.2.0: they are in the environment of its supervisor
         return dict(given_variables(_environment(supervisor).items()))
     if (held := _held(supervisor, "variables")) is not None:
         try:

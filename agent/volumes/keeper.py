@@ -40,7 +40,7 @@ from cluster.storage.volumes import SHOWN, as_recorded, in_use
 from cluster.update import transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
-from journal.errors import JournalError, PermissionDenied
+from journal.errors import JournalError
 from journal.offers import prefix_range
 from journal.util.files import exists
 from journal.util.lazy import dataclass
@@ -164,7 +164,7 @@ class VolumeKeeper:
         return {mark.name for mark in self._seeding.glob(STAGING + "[0-9a-f]" * 32)}
 
     async def _claim_used(self) -> None:
-        """Claim the volumes of tasks that an agent of an earlier release started."""
+        """Data of 0.2.0: claim the volumes of tasks that were started before there were claims."""
         if names := {each.name for each in self._of_containers() if each.autoprovision}:
             await self.store.claim(names)
 
@@ -189,8 +189,7 @@ class VolumeKeeper:
             if found is None or found.is_claimed:
                 return
             if found.foreign or all(each.name != name for each in self._of_containers()):
-                with suppress(PermissionDenied):  # nodes of an earlier release have no inventories
-                    await transact(self.journal, forget, f"volumes of {self.instance}")
+                await transact(self.journal, forget, f"volumes of {self.instance}")
                 await self.store.ignore(name, True)
 
     async def find(self, name: str) -> Found | None:
@@ -288,7 +287,7 @@ class VolumeKeeper:
     async def _is_as_reported(self, name: str, found: Found) -> bool:
         """Say whether a task may mount a volume without a new report: while Docker is down there is none."""
         key = keys.inventory(self.cluster, self.instance)
-        with suppress(VolumeError, PermissionDenied):
+        with suppress(VolumeError):
             async with self.lock(name):
                 at, home = await _read(VolumeInventory, key, self.journal.get), await self.home(name)
                 if at and name in at.record.volumes and not self.is_partial(name):
@@ -329,12 +328,7 @@ class VolumeKeeper:
 
     async def _provide(self, volume: Pinned, configuration: DockerVolume, runtime: str) -> None:
         name = volume.name
-        try:
-            inventory, home = await self.report(), await self.home(name)
-        except PermissionDenied:  # nodes of an earlier release, which let nobody pin volumes
-            if volume.autoprovision and await self.find(name) is None:
-                await self.store.create(name, configuration, runtime)
-            return
+        inventory, home = await self.report(), await self.home(name)
         if problem := start_problem(name, self.instance, home.record if home else None, inventory):
             raise VolumeError(f"it {problem}")
         if self.is_partial(name):
@@ -405,8 +399,6 @@ class VolumeKeeper:
                     is_new = home.name not in (await self.report()).volumes
                     if is_new and (found := await self._predecessor(volume)) and found[0] == local.id:
                         await self._provide(volume, replacement(home.replaces), local.runtime)
-        except PermissionDenied:  # nodes of an earlier release, which let nobody pin volumes
-            return
         except (VolumeError, JournalError) as error:
             raise OSError(f"its data cannot be handed to a pinned volume yet: {error}") from None
 

@@ -1,4 +1,4 @@
-"""Finds the services that earlier releases created from a Compose file, so a project can adopt them.
+"""Data of 0.2.0: finds the services that it created from a Compose file, so a project can adopt them.
 
 They have no ``project``. Each is named after its first container, and has one for every Compose service that
 depended on another or shared a volume with it.
@@ -35,7 +35,7 @@ _BY_CONTAINER = ("loadBalancers", "serviceRegistries")
 def earlier_services(
     state: ClusterState, cluster: str, project: str, start_first: Collection[str] = ()
 ) -> Iterator[ServiceView]:
-    """Yield the services that have the names and the defaults which those releases gave to a project's.
+    """Yield the services that have the names and the defaults which that release gave to a project's.
 
     One with ``order: start-first`` and memory limits has no such default. It is known by the file, whose
     services ``start_first`` say the same.

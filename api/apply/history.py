@@ -1,8 +1,8 @@
 """A project's releases, which `synod project rollback` applies again.
 
 Each apply that changes a service or a route is a release with a new number. A rollback returns to an old
-number, so the next one goes further back. ``Project.earlier`` repeats the previous release for older
-processes, which know no other.
+number, so the next one goes further back. ``Project.earlier`` repeats the previous release. Data of 1.0.0 has
+no other, and 1.1.0 takes a difference between the two for a new release.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def labels_of(members: Iterable[ProjectMember]) -> dict[str, str]:
     """Return by service its label for HTTPS."""
     labels = {}
     for member in members:
-        with suppress(ValueError):  # a record of an earlier release has no settings
+        with suppress(ValueError):  # Data of 0.3.0.dev0: no settings
             if label := Member.from_map(json.loads(member.settings)).https:
                 labels[member.service] = label
     return labels
@@ -44,7 +44,7 @@ def labels_of(members: Iterable[ProjectMember]) -> dict[str, str]:
 def numbered(state: ClusterState, cluster: str, project: Project) -> Project:
     """Return a project without ``before_pull``, whose ``releases`` and ``present`` are up to date.
 
-    A pull that found a newer image was a release, and so was a change of ``earlier`` by an older process.
+    A pull that found a newer image was a release, and so was a change of ``earlier`` in data of 1.0.0.
     """
 
     def has_moved(member: ProjectMember) -> bool:

@@ -97,7 +97,7 @@ class ProjectSecrets:
                 files.append(replace(file, content=await self._store(key, _value(key, values))))
             else:
                 files.append(file)
-        for file in filter(is_exposed, options.files):  # of an earlier release, or its command
+        for file in filter(is_exposed, options.files):  # Data of 1.1.0, or sent by its command
             key = f"{container}/{digest(file.path)[:8]}"
             files.append(replace(file, content=await self._store(key, file.content.encode())))
         others = tuple(file for file in options.files if not is_exposed(file))

@@ -167,7 +167,7 @@ def _without_effect(
 def check_declared(handler: Callable[..., Any], shape: Any, params: Mapping[str, Any]) -> list[Unenforced]:
     """Return the parts that ask for a protection which is not enforced. Raise for what is not declared.
 
-    A test makes declarations mandatory in Synod. Handlers written against release 0.2.0 have none.
+    A test makes declarations mandatory for the handlers of every service.
     """
     declared, asked = declared_by(handler), []
     for path, exemption, value in () if declared is None else _without_effect(declared, shape, params):

@@ -68,7 +68,7 @@ async def keep_files(
         new = old = at.record if at else Bundle(digest=digest, team=team)
         if not bundles.staying(state, cluster, old):
             if not (able := bundles.candidates(state, cluster, old)[: bundles.TRIED_MAX]):
-                raise Failed(f"cluster {cluster} has no connected agent of this version outside of pools")
+                raise Failed(f"cluster {cluster} has no connected agent outside of pools")
             new = replace(old, homes=(*dict.fromkeys((*able, *old.copies)),))
         if has_none or not bundles.staying(state, cluster, old):
             new = replace(new, senders=(*dict.fromkeys((permissions.who.label, *old.senders)),)[:SENDERS_MAX])

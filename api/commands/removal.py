@@ -33,7 +33,7 @@ async def delete_services(
 ) -> Json:
     """Call ECS's DeleteService for each, and remove the routes that were created with it.
 
-    None is deleted unless all can be. What ``synod expose`` added stays, as in release 0.2.0: scripts create
+    None is deleted unless all can be. What ``synod expose`` added stays: scripts create
     the service again in the same target group, or remove the route themselves.
     """
     views = [

@@ -48,7 +48,7 @@ class Nodes:
             return
         node.update(role=status.role, health=status.health, revision=status.revision, lag=status.lag)
         node.update(ballot=status.ballot, uptime=status.uptime_s, disk=status.disk_bytes)
-        with suppress(JournalError):  # a node of an older version has no such call
+        with suppress(JournalError):  # its status is still worth showing
             activity = await self._journal.activity(node["endpoint"], timeout_s=ASK_TIMEOUT_S)
             node.update(bounds=activity.bounds_s, commits=activity.commits, syncs=activity.syncs)
             conflicts.extend(

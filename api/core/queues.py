@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import field, replace
 from functools import partial
 from itertools import islice
@@ -102,7 +102,7 @@ class Queues:
         return ""
 
     def abandoned(self, now: float) -> Iterator[tuple[str, Offer]]:
-        """Yield each upload that was never sent, or that release 0.2.0 left behind, with its deletion."""
+        """Yield each upload that was never sent, or whose message is gone, with its deletion."""
         for name, upload in self._uploads.items():
             stored = self.store(upload.store).backlog.messages.get(upload.message)
             if (stored is None or stored.envelope.upload != name) and upload.is_overdue(now):
@@ -150,8 +150,8 @@ class Queues:
         label = f"queue {queue.name}: reset {len(reset)} from the future"
         return offers.hide(queue, reset)._replace(label=label) if reset else None
 
-    async def run(self, journal: Journal, wall: Callable[[], float], log: FilteringBoundLogger) -> None:
-        """Follow the journal until cancelled. ``wall`` is as released: ``api.sqs.upkeep`` does the expiry."""
+    async def run(self, journal: Journal, log: FilteringBoundLogger) -> None:
+        """Follow the journal until cancelled. ``api.sqs.upkeep`` does the expiry."""
         async with journal.replica(records.QUEUES, records.ENVELOPES, records.UPLOADS) as replica:
             replica.subscribe(partial(self._hear, log))
             for number, key in enumerate([key for key, _ in replica.scan()]):

@@ -46,7 +46,7 @@ async def list_service_deployments(call: Call) -> Mapping[str, Any]:
     statuses, when = call.get("status", []), call.get("createdAt", {})
     before, after = when.get("before"), when.get("after")
     page, fitting = call.page(usual=LISTED), []
-    is_past_cursor = not page.after  # the cursor is an ARN, as in the tokens of release 0.2.0
+    is_past_cursor = not page.after  # the cursor is an ARN
     for outcome in _outcomes(view):
         created, shown = outcome.deployment.created_at, _deployment(call, Found(view, outcome))
         in_time = (before is None or created < before) and (after is None or created > after)

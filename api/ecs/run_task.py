@@ -340,7 +340,7 @@ def wanted_task(
     for name in ("group", "startedBy", "referenceId"):
         if len(call.get(name, "")) > TEXT_CHARACTERS_MAX:
             raise invalid(f"{name} can have at most {TEXT_CHARACTERS_MAX} characters.")
-    if payer is None or allowed_pools(items_of(call.params)):  # earlier releases stored FARGATE's unchecked
+    if payer is None or allowed_pools(items_of(call.params)):  # Data of 0.2.0: FARGATE's are unchecked
         check_strategy(state, cluster, items_of(call.params))
     payer = payer or payer_for(call, state)
     payer.check(definition, group=group, started_by=call.get("startedBy", ""))

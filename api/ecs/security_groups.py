@@ -94,7 +94,7 @@ def check_references(
 ) -> None:
     """Raise ``ApiError`` for a misnamed group, and for ids that do not fit a VPC that was created here.
 
-    Elsewhere an unknown subnet is only stored, as in release 0.2.0, which had no VPCs.
+    Elsewhere an unknown subnet is only stored.
     ``name``: of the parameter that has the groups.
     """
     known_subnets, known_groups = state.records(Kind.SUBNET), state.records(Kind.SECURITY_GROUP)

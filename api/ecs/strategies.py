@@ -37,7 +37,7 @@ def listing(
 ) -> list[Offer]:
     """Check a change of a cluster's providers, and return what to offer together with it.
 
-    Earlier releases stored any names, so those that it lists already may stay. An added pool is written
+    Data of 0.2.0: it may have any names, so those that it lists already may stay. An added pool is written
     again, so that a deletion at the same time conflicts. ``created``: a pool that is new in this offer.
     Raises ``ApiError``.
     """

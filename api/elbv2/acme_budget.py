@@ -74,7 +74,7 @@ def require_share_of_domain(
     others = [
         other for other in records if other.host != certificate.host and _domain_of(other.host) == domain
     ]
-    # Those that are issued, or about to be. Earlier releases did not record the first order.
+    # Those that are issued, or about to be. Data of 1.0.0: the first order is not recorded.
     orders = [
         other.first_order or PlacedOrder(placed_at=0.0, team=payer(other.host))
         for other in others

@@ -120,7 +120,7 @@ async def check_certificates(call: Call) -> None:
 
 
 def _check_ssl_policy(call: Call, old: Listener) -> None:
-    """Earlier releases took any name, so a listener may keep the one that it has."""
+    """Data of 1.1.0: it took any name, so a listener may keep the one that it has."""
     policy = call.get("SslPolicy", "")
     if policy and not is_ssl_policy(policy):
         if policy != old.ssl_policy:

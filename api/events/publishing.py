@@ -19,6 +19,7 @@ from api.events.rules import pattern_of
 from api.stream.derive import is_reserved
 from cluster.keys import uuid_of
 from cluster.records.events import DEFAULT_BUS, PUBLISHED, PUBLISHED_TO, Entry, Published
+from journal.offers import Offer, Put
 
 EVENT_BYTES_MAX = 32 * 1024
 """Of an event of one's own. It is matched against every rule, and copied into the journal for each target."""
@@ -32,7 +33,6 @@ DETAIL_VALUES_MAX = 1_000
     ignored={"Entries.TraceHeader": "there is no X-Ray", "EndpointId": "there is one region"},
 )
 async def put_events(call: Call) -> Mapping[str, Any]:
-    """Each key has its own commit, so that API processes of 0.2.0 number the events that they see alike."""
     by_key: dict[bytes, list[Entry]] = {}
     results = []
     for given in call.get("Entries"):
@@ -44,8 +44,9 @@ async def put_events(call: Call) -> Mapping[str, Any]:
         else:
             by_key.setdefault(PUBLISHED if entry.bus == DEFAULT_BUS else PUBLISHED_TO, []).append(entry)
             results.append({"EventId": entry.id})
-    for key, entries in by_key.items():
-        await call.api.journal.put(key, Published(entries=tuple(entries)).pack(), label="PutEvents")
+    if by_key:
+        puts = tuple(Put(key, Published(entries=tuple(entries)).pack()) for key, entries in by_key.items())
+        await call.api.journal.offer(Offer(puts, label="PutEvents"))
     return {"FailedEntryCount": sum("ErrorCode" in result for result in results), "Entries": results}
 
 

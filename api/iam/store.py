@@ -1,6 +1,6 @@
 """Roles and managed policies in the journal.
 
-A role holds a copy of each of its policies, so the gate reads one record, as earlier releases do. Each change
+A role holds a copy of each of its policies, so the gate reads one record. Each change
 is one transaction, which conflicts with any other that changes what it has checked.
 """
 

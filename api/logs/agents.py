@@ -28,7 +28,7 @@ PROBE_S_MAX = 3.0
 
 
 class AgentTooOld(LogsAway):
-    """The agent does not know the request."""
+    """The agent does not know the request. Upgrade from 1.1.0: its agents cannot move logs."""
 
 
 class NotKept(LogsAway):

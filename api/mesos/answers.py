@@ -275,7 +275,7 @@ class _Launcher:
             found = view.id, view.task, at.record.job_digest if at else ""
         overrides = task.program.overrides
         if found and overrides and found[1].overrides and found[1].overrides.disk is None:
-            overrides = replace(overrides, disk=None)  # earlier releases did not record it
+            overrides = replace(overrides, disk=None)  # Data of 0.3.0.dev0: it is not recorded
         if found and (found[1].overrides, found[2]) != (
             overrides,
             task.program.definition.job_digest,

@@ -49,6 +49,6 @@ SERVICE = Service(
     reads_state=False,
     waits_s={"ReceiveMessage": WAIT_S_MAX},
     background=lambda api: Background(
-        [Upkeep(api.queues), Deduplication()], [partial(api.queues.run, api.journal, api.wall, api.log)]
+        [Upkeep(api.queues), Deduplication()], [partial(api.queues.run, api.journal, api.log)]
     ),
 )

@@ -73,7 +73,7 @@ def changed(queue: Queue, given: Mapping[str, str]) -> Queue:
 
 def shown(queue: Queue, counts: Counts, arns: Arns) -> dict[str, str]:
     """Return every attribute that there is a name for; empty where this queue does not have it."""
-    is_current = _queue_in(queue.dead_letter_arn) == queue.dead_letter_queue  # 0.2.0 changes only the name
+    is_current = _queue_in(queue.dead_letter_arn) == queue.dead_letter_queue  # Data of 0.2.0: it may be stale
     redrive = {
         "deadLetterTargetArn": queue.dead_letter_arn
         if is_current

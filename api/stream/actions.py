@@ -45,7 +45,7 @@ _REASONS = (
     (r"needs \d+ (\S+), \d+ left|has no (\S+) left", r"RESOURCE:\1\2"),
     (r"has a task of group", DISTINCT_INSTANCE),
     (re.escape(MEMBER_OF_MARK), MEMBER_OF),
-    (r"is not meant by", MEMBER_OF),  # as stored by 0.2.0
+    (r"is not meant by", MEMBER_OF),  # Data of 0.2.0
     (r"cannot reach network ", NETWORK),
     (r"\bvolume \S+ (?:is|has|may|exists|that)\b|\bvolume \S+[:,] ", VOLUME),
     (r"has no agent connected|cannot start (tasks|containers):|cannot look for volume ", "AGENT"),

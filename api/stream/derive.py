@@ -84,12 +84,13 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
     state.apply(commit)
     call = Describing(state, arns)
     updated_at = iso(commit.time_ms / 1000)
+    # Events are numbered in this order, and stored positions name them by number: add new kinds last.
     drafts = [*_tasks(call, changed, updated_at), *_instances(call, changed, updated_at)]
     for name, old in zip(services, before, strict=True):
         if view := state.service(*name):
             drafts += _of_service(state, arns, view, old.rollout if old else Rollout())
     drafts += _published(commit)
-    drafts += _jobs(call, jobs_before)  # last, so that API processes of 0.2.0 number the others alike
+    drafts += _jobs(call, jobs_before)
     drafts += _batch_jobs(call, batch_before)
     drafts += _alarms(call, alarms_before)
     drafts += _pools(call, pools_before)

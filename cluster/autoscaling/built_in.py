@@ -4,7 +4,7 @@ A controller of the API returns ``report(...)`` whenever it has judged what an a
 ``KINDS``, so that an alarm which somebody deletes or resets is raised again.
 
 Each is a composite alarm whose rule is a constant, and whose description is the reason. So it has events and
-a history, other rules can name it, and API processes of earlier releases evaluate it to the same state.
+a history, and other rules can name it.
 """
 
 from __future__ import annotations

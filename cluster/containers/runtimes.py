@@ -24,7 +24,7 @@ RUNTIME_LABEL, CONTAINER = "io.synod.runtime", "container"
 CONTAINER_FIRST = "container-first"
 """Its value for one that takes Docker even where ``--ignore-images`` prefers processes."""
 REFUSES_IMAGES = "synod.refuses-images"
-"""The attribute of an agent that has only processes, and does not ignore images as earlier releases did."""
+"""The attribute of an agent that has only processes, and does not ignore images as 1.1.0 did."""
 NO_DOCKER = (
     "has no Docker, and the task has an image. To run its command as a process instead, set the docker label"
     f" {RUNTIME_LABEL}={PROCESS}, or start the agent with --ignore-images"

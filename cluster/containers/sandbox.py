@@ -1,8 +1,8 @@
 """Converts a task definition to a sandboxed one, and reports settings that a sandbox forbids. PURE.
 
-Programs of earlier releases ignore ``TaskDefinition.sandbox``, so ``sandboxed`` also says it in terms that
-they know. Their schedulers follow a placement constraint. Their agents, should one get the task anyway, fail
-to start it: a process cannot have a read-only root, and Docker rejects the security option ``MARK``.
+A copy that is made through ECS's API loses ``TaskDefinition.sandbox``, and must not run outside a sandbox. So
+``sandboxed`` also sets fields that are copied, and with which such a task fails to start: a process cannot
+have a read-only root, and Docker rejects the security option ``MARK``.
 
 Fields are matched against lists of what is known to be safe: one that is added later is refused.
 """

@@ -12,8 +12,7 @@ from typing import Any
 
 from cluster.containers.runtimes import RUNTIME_LABEL, needs_container
 from cluster.deployments.projects import projects_of
-from cluster.fit.demands import BORROWED_VOLUMES
-from cluster.records import Deployment, InstanceStatus, Service, TaskDefinition
+from cluster.records import Deployment, Service, TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.definitions import EXCLUSIVE, PINNED, YES
 from cluster.records.pins import BEFORE_SUFFIX, BORROWS_FROM, RUNS_BEFORE, SHARES_DATA, pinned_volumes
@@ -42,7 +41,7 @@ def definition_before(
 
     It runs beside the old release, so it has that one's data, but none of its ports and names.
     Raises ``ValueError`` if the command would not run as written, or not on the service's data.
-    ``is_stored``: the command comes from the journal, where 1.0.0 may have put it.
+    ``is_stored``: the command comes from the journal. Data of 1.0.0: it may not have been checked.
     """
     family = params["family"] + BEFORE_SUFFIX
     try:
@@ -131,7 +130,7 @@ def borrows_volumes(job: Json) -> bool:
 
 
 def notes_on(state: ClusterState, cluster: str, service: Service, job: Json) -> Iterator[str]:
-    """Yield where a ``definition_before`` cannot reach the data of all tasks, and whether it has to wait."""
+    """Yield where a ``definition_before`` cannot reach the data of all tasks."""
     definition = TaskDefinition.from_map({**job, "revision": 1, "cpu": None, "memory": None})
     volumes = {volume.name: volume for volume in definition.volumes}
     for mount in definition.container_definitions[0].mount_points:
@@ -142,13 +141,7 @@ def notes_on(state: ClusterState, cluster: str, service: Service, job: Json) -> 
         outlives_task = docker.scope == "shared" if docker else host and host.source_path
         if not (outlives_task and service.is_replica):
             yield f"each task has its own {mount.container_path}, and the command before a release runs once"
-    if borrows_volumes(job):
-        machines = (view for view in state.instances(cluster) if view.status is InstanceStatus.ACTIVE)
-        refusals = [BORROWED_VOLUMES.refusal(view.attributes) for view in machines]
-        if any(refusals):
-            whose = "an agent is upgraded" if all(refusals) else "it can run on an upgraded agent"
-            yield f"the command before a release waits until {whose}: older ones cannot give it its data"
-    elif needs_container(definition):
+    if needs_container(definition) and not borrows_volumes(job):
         yield "if the image has a VOLUME with nothing mounted, the command before a release gets an empty one"
 
 

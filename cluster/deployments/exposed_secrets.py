@@ -1,4 +1,4 @@
-"""Finds the Compose secrets that releases up to 1.1.0 stored in task definitions, unencrypted. PURE."""
+"""Data of 1.1.0: finds the Compose secrets that are stored in task definitions, unencrypted. PURE."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A service's settings that were accepted, and do not have the effect that they have on AWS. PURE.
 
-They cannot be refused: programs of earlier releases give ids that exist only at AWS, and what a setting names
+They cannot be refused: files written for AWS give ids that exist only at AWS, and what a setting names
 may come or go later. So the service scheduler announces each as an event. A team reads those, so they name
 nothing of other owners. They avoid the word "unable", which ecs-deploy takes for a failed deployment.
 A record that is read here belongs in ``schedulers.service.references``, so that its change is noticed.

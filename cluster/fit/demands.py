@@ -67,40 +67,34 @@ class Demand:
         return f"attribute {self.attribute}" + (f"={self.value}" if self.value is not None else "")
 
 
+NO_AGENT = "it does not run `synod agent`"
+"""An instance that was registered through the API lacks the attributes that every agent has."""
 JOB_DIRECTORIES = Demand(
-    "synod.job-directories", None, reason="cannot provide a job's directories: its agent is too old"
+    "synod.job-directories", None, reason=f"cannot provide a job's directories: {NO_AGENT}"
 )
 """Of a job's step with ``directories``."""
-JOB_FILES = Demand(KEEPS_FILES, None, reason="cannot provide a job's files: its agent is too old")
-GANG_NAMES = Demand(KEEPS_FILES, None, reason="cannot name a gang's containers: its agent is too old")
-"""Both came with one release."""
+JOB_FILES = Demand(KEEPS_FILES, None, reason=f"cannot provide a job's files: {NO_AGENT}")
 RELAYS = "synod.relays"
 """The attribute of an instance whose agent runs relays. Any other gets an array's tasks one by one."""
 SHARED_DIRECTORIES = "shared"
 """The value of that attribute on an instance that has the shared file system."""
-MESOS_SANDBOXES = Demand(
-    "synod.mesos-sandboxes", None, reason="cannot provide a Mesos sandbox: its agent is too old"
-)
-NETWORKS = Demand(REACH, None, reason="cannot provide networks: it has no Docker, or its agent is too old")
-BUILT_IMAGES = Demand(
-    KEEPS_IMAGES, None, reason="cannot fetch a built image: its agent has no Docker, or is too old"
-)
-PROBES = Demand("synod.health-probes", None, reason="cannot make this health check: its agent is too old")
+MESOS_SANDBOXES = Demand("synod.mesos-sandboxes", None, reason=f"cannot provide a Mesos sandbox: {NO_AGENT}")
+NETWORKS = Demand(REACH, None, reason="cannot provide networks: it has no Docker")
+BUILT_IMAGES = Demand(KEEPS_IMAGES, None, reason="cannot fetch a built image: its agent has no Docker")
+PROBES = Demand("synod.health-probes", None, reason=f"cannot make this health check: {NO_AGENT}")
 """Of a health check that ECS would refuse: HTTP, HTTPS, TCP, or times outside its ranges."""
-PROJECT_FILES = Demand(PREPARES, None, reason="cannot mount a project's files: its agent is too old")
-NEWER_OPTIONS = Demand(PREPARES, None, reason="knows no secretFiles or neverPulls: its agent is too old")
-HOOKS = Demand("synod.hooks", None, reason="cannot run a drain step or idle probe: its agent is too old")
+PROJECT_FILES = Demand(PREPARES, None, reason=f"cannot mount a project's files: {NO_AGENT}")
+HOOKS = Demand("synod.hooks", None, reason=f"cannot run a drain step or idle probe: {NO_AGENT}")
 COMPOSE_OPTIONS = Demand(
     "synod.compose-options",
     None,
     reason="knows no post_start, pre_stop, create_host_path or secret from a file: its agent is too old",
 )
+"""Upgrade from 1.1.0: its agents lack the attribute."""
 BORROWED_VOLUMES = Demand(
-    "synod.lends-volumes", None, reason="cannot give the command its service's data: its agent is too old"
+    "synod.lends-volumes", None, reason=f"cannot give the command its service's data: {NO_AGENT}"
 )
-OPTIONS = Demand(
-    "synod.container-options", None, reason="cannot set a container's options: its agent is too old"
-)
+OPTIONS = Demand("synod.container-options", None, reason=f"cannot set a container's options: {NO_AGENT}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,7 +132,7 @@ class _Sandboxes(_OfRuntime):
         why = attributes.get(f"{UNAVAILABLE}.{self.runtime(attributes)}", attributes.get(UNAVAILABLE))
         if ATTRIBUTE in attributes and why is None:
             return None
-        return f"cannot provide a sandbox: {why or 'its agent is too old'}"
+        return f"cannot provide a sandbox: {why or NO_AGENT}"
 
     @property
     def needs(self) -> str:
@@ -154,7 +148,9 @@ class _Confines(_OfRuntime):
     def refusal(self, attributes: Mapping[str, str]) -> str | None:
         runtime = self.runtime(attributes)
         if CONFINES not in attributes or runtime not in ("", *attributes[CONFINES].split(",")):
-            return "cannot confine a team's task: its agent is too old, or runs processes without being root"
+            return (
+                "cannot confine a team's task: its agent runs processes without being root, or is not Synod's"
+            )
         return Confinement(attributes[CONFINES], is_of_task=True).under(runtime).refusal(self.hazards)
 
     @property
@@ -206,7 +202,7 @@ class _EnforcesGroups(Demand):
     """The attribute's value is empty, or why the agent cannot."""
 
     def refusal(self, attributes: Mapping[str, str]) -> str | None:
-        why = attributes.get(self.attribute, "its agent is too old")
+        why = attributes.get(self.attribute, NO_AGENT)
         return f"cannot enforce security groups: {why}" if why else None
 
     @property
@@ -267,12 +263,13 @@ def demands_of(
         *_platform(definition),
         *privileges,
         *_sandbox(definition, gets),
-        *_newer(definition),
+        *_extensions(definition),
         *((PROJECT_FILES,) if files and files.digest else ()),
     )
 
 
-def _newer(definition: TaskDefinition) -> Iterator[Demand]:
+def _extensions(definition: TaskDefinition) -> Iterator[Demand]:
+    """Yield the demands of what a definition has beyond ECS."""
     if definition.mesos_sandbox is not None:
         yield MESOS_SANDBOXES
     if any(it.health_check and not it.health_check.is_of_ecs for it in definition.container_definitions):
@@ -283,8 +280,6 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
         yield NETWORKS
     if any(OPTIONS_LABEL in it.docker_labels for it in definition.container_definitions):
         yield OPTIONS
-    if any(it.options.secret_files or it.options.never_pulls for it in definition.container_definitions):
-        yield NEWER_OPTIONS
     if any(has_hooks(it.docker_labels) for it in definition.container_definitions):
         yield HOOKS
     if any(_has_compose_options(it.options) for it in definition.container_definitions):

@@ -128,7 +128,7 @@ def exists(state: ClusterState, pool: str) -> bool:
 
 
 def _sane(items: Sequence[Item]) -> tuple[Item, ...]:
-    """Earlier releases stored strategies unchecked. Of a pool that is named twice, the first entry counts."""
+    """Data of 0.2.0: strategies are unchecked. Of a pool that is named twice, the first entry counts."""
     first: dict[str, Item] = {}
     for item in items[:POOLS_MAX]:
         weight, base = min(max(item.weight, 0), WEIGHT_MAX), min(max(item.base, 0), BASE_MAX)

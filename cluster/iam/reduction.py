@@ -1,7 +1,7 @@
 """Rewrites any of IAM's policy documents into the part of the language that ``documents`` reads. PURE.
 
 It fails closed. An Allow with a part that cannot be evaluated is dropped; in a Deny, that part matches
-everything. The result is what a role stores, so processes of earlier releases enforce the same.
+everything. The result is what a role stores.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ def _is_passed_to_tasks(operator: str, key: str, values: Any) -> bool:
 
 
 def _resource(arn: str, where: str, *, allows: bool) -> str:
-    """Permissions are on roles and policies by their names. Earlier releases miss a Deny of a stream."""
+    """Permissions are on roles and policies by their names. Upgrade from 1.1.0: it misses a stream's Deny."""
     if not allows and _OF_STREAMS.fullmatch(arn):
         raise DocumentInvalid(f"{where}: single log streams are not supported")
     parts = documents.WITH_PATH.fullmatch(arn)

@@ -2,7 +2,7 @@
 
 An Allow grants nothing: whoever may edit a queue must not get around the operator's policies for users.
 
-Earlier releases stored any text as a queue's policy, so any text can be read. A part of a Deny that cannot be
+Data of 0.2.0: a queue's policy may be any text, so any text can be read. A part of a Deny that cannot be
 evaluated is assumed to match, and the refusal names that part.
 """
 

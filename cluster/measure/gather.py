@@ -102,8 +102,6 @@ async def _ask(
 ) -> tuple[list[Found], float]:
     """Return a peer's tracks, and the time of its last sample (0: none). Raises ``AgentAway``."""
     response = await client.ask(peer, PATH, asked)
-    if response.status_code == HTTPStatus.NOT_FOUND:  # an earlier release; that answers a scheduler with 403
-        raise AgentAway(NO_HISTORY)
     if response.status_code != HTTPStatus.OK:
         raise AgentAway(f"it answered {response.status_code}: {response.text[:200].strip()}")
     return parse(peer.name, response.content, shape, labels)

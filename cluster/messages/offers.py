@@ -30,7 +30,7 @@ from cluster.messages.records import (
 from journal.offers import Adjust, Delete, DeleteRange, Mutation, Offer, Put, Reason, Rejected, prefix_range
 
 IN_PARTS = b"in parts"
-"""In place of a body. Release 0.2.0 fails to read it; without a body, it would delete the message."""
+"""In place of the body of a message that was uploaded in parts."""
 
 
 class Stored(NamedTuple):

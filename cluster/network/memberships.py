@@ -85,7 +85,7 @@ def balancer_member(state: ClusterState, process: str, before: Member | None) ->
     """A balancer process serves every load balancer, so it has the groups and subnets of all.
 
     It stays a member while it holds targets, because HAProxy outlives it. It is published only while groups
-    or subnets are in use: nodes of release 0.2.0 refuse the record.
+    or subnets are in use.
     """
     if at := state.balancer_processes.get(process):
         machine, host, is_proxy = ipv4_or_empty(at.record.source), at.record.host, at.record.enforces_groups

@@ -114,7 +114,7 @@ def forget_task_definition(definition: TaskDefinition, revision: Revision) -> Of
 def erase_task_definition(definition: TaskDefinition, revision: Revision, now: float) -> Offer:
     """Replace a deleted revision by a placeholder that only reserves its number.
 
-    The placeholder is a valid definition, so that earlier releases also count on from it.
+    The placeholder is a valid definition, from which the next revision is counted.
     """
     placeholder = TaskDefinition(
         family=definition.family,

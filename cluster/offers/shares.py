@@ -63,7 +63,7 @@ def refunding(cluster: str, instance: str, task_id: str, team: str, amounts: Amo
 
 
 def refund(cluster: str, instance: str, task_id: str, charge: Charge, revision: Revision) -> Offer:
-    """Give back a charge that its task has left behind, as an agent of an earlier release does."""
+    """Give back a charge that its task has left behind, as in data of 0.2.0."""
     return Offer(
         tuple(refunding(cluster, instance, task_id, charge.team, charge.amounts)),
         expect=((keys.charge(cluster, instance, task_id), revision),),

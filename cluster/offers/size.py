@@ -9,8 +9,7 @@ from journal.offers import Adjust, Offer, Put, SetAdd
 
 OPERATIONS_MAX = Limits().offer_operations_max - 64
 BYTES_MAX = 768 * 1024
-"""What an offer is filled up to. The rest is for its last conditions, and for what ``size_of`` leaves out: a
-leader of an earlier version takes 1 MiB."""
+"""What an offer is filled up to. The rest is for its last conditions, and for what ``size_of`` leaves out."""
 
 
 def size_of(offer: Offer) -> tuple[int, int]:

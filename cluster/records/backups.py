@@ -146,7 +146,7 @@ class Snapshot(Record):
     accepted. None: its agent did not know."""
     position: int | None = None
     """Its time in seconds, raised above those of all earlier snapshots, whatever the clocks said.
-    None: an agent of 1.0.0 made it."""
+    Data of 1.0.0: None."""
 
     @property
     def sort_key(self) -> float:

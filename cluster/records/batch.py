@@ -153,7 +153,7 @@ class ComputeEnvironment(Record):
     """Parameters that are only shown again."""
     tags: Mapping[str, str] = empty_map()
     is_strict: bool | None = None
-    """Whether it refuses jobs that ``maxvCpus`` would not limit. Those of earlier releases take them."""
+    """Whether it refuses jobs that ``maxvCpus`` would not limit. Data of 1.1.0: it takes them."""
 
     @property
     def share(self) -> str:

@@ -107,7 +107,7 @@ class QueuedRun(Record):
     confined: bool = False
     """Whether a tenant submitted it: see ``cluster.containers.confinement``."""
     reason: str = ""
-    """Why it waits. Only schedulers of earlier releases write it; see ``why_waiting``."""
+    """Data of 0.2.0: why it waits. See ``why_waiting``."""
     task: Task | None = None
     """Of a RunTask that waits: its one task, whose id is the run's name. The API ends it at ``not_after``."""
 

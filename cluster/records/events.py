@@ -17,12 +17,12 @@ from journal.util.lazy import dataclass
 
 RULES = b"events/rule/"
 BUS_RULES = b"events/rule-on/"
-"""Those of custom buses, where release 0.2.0 does not see them."""
+"""Those of custom buses."""
 ALL_RULES = b"events/rule"
 BUSES = b"events/bus/"
 PUBLISHED = b"events/published"
 PUBLISHED_TO = PUBLISHED + b"-to"
-"""The events of custom buses and of schedules. Release 0.2.0 ignores this key."""
+"""The events of custom buses and of schedules."""
 ROUTED = b"events/routed"
 FIRED = b"events/fired/"
 OUTBOX = b"events/outbox/"
@@ -204,7 +204,7 @@ class Delivery(Record):
 
     @property
     def _rule_and_target(self) -> str:
-        """Release 0.2.0 derives another key for a rule of a custom bus, and so leaves the delivery alone."""
+        """Return a delivery's rule and target as two parts of a key, even for a rule of a custom bus."""
         return f"{self.rule.replace('/', ':')}/{self.target}"
 
     @property

@@ -40,7 +40,7 @@ class Tunnel(Record):
     """Why it cannot have a tunnel."""
     link_mtu: int = 0
     serves_host_ports: bool = False
-    """Balancers reach its host ports at its subnet's gateway, by the tunnel. Earlier releases do not."""
+    """Balancers reach its host ports at its subnet's gateway, by the tunnel."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +67,7 @@ class ContainerInstance(Record):
     address: str = ""
     """The machine's own, by which the others reach its tasks."""
     tunnel: Tunnel | None = None
-    """None: it has no ``task_subnet``, or its agent is too old."""
+    """None: it has no ``task_subnet``."""
     filled_by: tuple[str, ...] = ()
     """Workloads (``workload_name``) whose files keep it from taking tasks. They get no other machine."""
 

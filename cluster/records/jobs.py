@@ -30,7 +30,7 @@ from journal.util.lazy import dataclass
 STEPS_MAX, DEPENDENCIES_MAX = 10_000, 100_000
 """The second is of all steps of a job together."""
 PLAIN_STEPS_MAX, PLAIN_DEPENDENCIES_MAX = 1_000, 10_000
-"""The limits of earlier releases. A larger job stores its steps compressed, which those cannot read."""
+"""A larger job stores its steps compressed."""
 STEPS_BYTES_MAX = 16 << 20
 """Before they are compressed."""
 _INDEXED_FROM_STEPS = 50

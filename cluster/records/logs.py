@@ -111,7 +111,7 @@ class PushedStream(Record):
         return max(self.created_at, self.written_at)
 
     def is_in(self, group: LogGroup | None) -> bool:
-        """An API process of an earlier release deletes a group and leaves these records."""
+        """Say whether it is of this group, and not left over from a deleted one of that name."""
         return group is not None and group.creation_time == self.group_created_at
 
     def part_on(self, cluster: str, instance: str) -> StreamPart | None:

@@ -71,10 +71,7 @@ class Member(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BalancerUser(Record):
-    """The user of a balancer that is a member, by which its machine's agent tells it from other processes.
-
-    It is no field of ``Member``, which schedulers of earlier releases would keep writing without it.
-    """
+    """The user of a balancer that is a member, by which its machine's agent tells it from others."""
 
     uid: int
 

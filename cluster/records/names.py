@@ -24,7 +24,7 @@ ALIAS_NUMBERS = 1 << 22
 
 
 class DnsMode(StrEnum):
-    """The value of an instance's ``DNS_ATTRIBUTE``. Agents of release 0.2.0 report none."""
+    """The value of an instance's ``DNS_ATTRIBUTE``."""
 
     ON = "on"
     OFF = "off"

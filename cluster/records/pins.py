@@ -1,7 +1,7 @@
 """Finds the volumes of a task definition that are pinned to one machine. PURE.
 
 A definition asks with the label ``io.synod.pinned`` on a shared Docker volume. A label, because the ECS API
-has no field for it, and programs of earlier releases pass labels on unchanged.
+has no field for it, and tools that copy a definition pass labels on unchanged.
 """
 
 from __future__ import annotations

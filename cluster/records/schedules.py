@@ -149,9 +149,9 @@ class ScheduleProgress(Record):
     through: float
     """Everything that was due up to then is decided."""
     open: tuple[str, ...] = ()
-    """Runs that have not ended, as far as is known, and that an earlier release stored in the queue."""
+    """Data of 0.2.0: runs that it stored in the queue, and that have not ended, as far as is known."""
     open_jobs: tuple[str, ...] = ()
-    """Those that are jobs. Among ``open``, a scheduler of an earlier release would record them as failed."""
+    """The runs that have not ended, as far as is known, and that are jobs."""
     missed: int = 0
     """Runs that were skipped because nobody was there, ever."""
     future_change: tuple[float, ...] = ()
@@ -176,13 +176,13 @@ class ScheduledRun(Record):
     state: RunState
     job: str = ""
     queued: str = ""
-    """The id of its job, or else the name under which an earlier release stored it in the queue."""
+    """The id of its job, or else (data of 0.2.0) the name under which it was stored in the queue."""
     count: int = 0
     decided_at: float = 0.0
     ended_at: float | None = None
     reason: str = ""
     cancelled: bool = False
-    """Whether it FAILED because its job was cancelled. Not a state, which earlier releases could not read."""
+    """Whether it FAILED because its job was cancelled."""
 
     def problem(self) -> str | None:
         return None if self.count <= RUN_COUNT_MAX else f"count {self.count} is over {RUN_COUNT_MAX}"

@@ -316,7 +316,7 @@ class DeploymentRollout(Record):
     was_healthy: bool = False
     """Whether a task of it was ever healthy."""
     pins_images: bool = False
-    """Whether its first task fixes its image digests. Not so if an earlier version began it."""
+    """Whether its first task fixes its image digests. Data of 0.2.0: it does not."""
     is_released: bool = False
     """Whether what the service starts after has been ready. It is not waited for again."""
     succeeded: int = 0

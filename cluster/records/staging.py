@@ -85,7 +85,7 @@ class Shift(Record):
     old_errors: int = 0
     """Errors are responses with a status of 500 or more."""
     counted_minutes: int | None = None
-    """At this share, while the new release had a target. None: the balancer is of an earlier release."""
+    """At this share, while the new release had a target. Upgrade from 1.1.0: never None."""
 
     def problem(self) -> str | None:
         is_valid = 0 <= self.new_errors <= self.new_requests and 0 <= self.old_errors <= self.old_requests

@@ -312,7 +312,7 @@ class TaskStatus(Record):
     idle: bool | None = None
     """What its idle probes say (``container_hooks``). None: it has none, or does not run."""
     is_confirmed: bool | None = None
-    """Whether it was seen running after ``confirm_after_s``. None: not asked, or its agent is too old."""
+    """Whether it was seen running after ``confirm_after_s``. None: not asked, or not Synod's agent."""
     repeats: int | None = None
     """The revision of the report that this one only confirms. The task keeps that version."""
     unseen_since: float | None = None

@@ -45,7 +45,7 @@ def kept(state: ClusterState) -> list[str]:
 
 
 def unkept_volumes(state: ClusterState) -> list[str]:
-    """Return a sentence about the Compose services that earlier releases gave a volume for each task."""
+    """Data of 1.1.0: return a sentence about the Compose services that have a volume for each task."""
     names = [
         f"{cluster}/{view.name}"[:NAME_CHARACTERS_MAX]
         for cluster in state.clusters

@@ -1,7 +1,7 @@
 """Hands data over from one container of a Compose project to another, so that both never write at once. PURE.
 
 That happens when a Compose service is renamed, when a volume moves to another one, and when a task into which
-an earlier release merged several is split. The offer that applies the project then does three things:
+release 0.2.0 merged several is split. The offer that applies the project then does three things:
 
 * it takes from the giver every deployment that has the old writer, so none is left to fall back on;
 * it stops their tasks, even if the giver's new deployment still waits;

@@ -102,7 +102,7 @@ def _locate(state: ClusterState, cluster: str, volume: Pinned) -> Location:
     found = copies(state, cluster, name, volume.processes_under)
     if not found and (earlier := _predecessor(state, cluster, volume)):
         where = earlier.instance
-        problem = f"is to get the data of task {earlier.id[:SHOWN]}; upgrade the agent of {where[:SHOWN]}"
+        problem = f"is to get the data of task {earlier.id[:SHOWN]}; start the agent of {where[:SHOWN]}"
         if where in state.inventories(cluster):
             problem = ""
         return Location(
@@ -119,7 +119,7 @@ def _locate(state: ClusterState, cluster: str, volume: Pinned) -> Location:
         return Location(volume=volume, instance=found[0], provisional=bool(unknown))
     if unknown and (not volume.autoprovision or _is_older_than_inventories(state, name)):
         problem = (
-            f"may be on instance {named(unknown)}, whose agent has not reported all its volumes; upgrade or"
+            f"may be on instance {named(unknown)}, whose agent has not reported all its volumes;"
             f" start that agent, or run `synod volume pin {name} INSTANCE`"
         )
         return Location(volume=volume, problem=problem)
@@ -265,7 +265,10 @@ class Whereabouts:
                 yield reason, f"volume {name} (`synod volume move`)"
             elif not one.instance and view.attributes.get(RUNTIME) == PROCESS:
                 if view.id not in self._state.inventories(self._cluster):
-                    yield f"cannot create volume {name}: its agent reports no volumes", "a newer agent"
+                    yield (
+                        f"cannot create volume {name}: its agent reports no volumes",
+                        "an agent that reports its volumes",
+                    )
                 elif (
                     one.volume.of_compose
                     and DOCKER not in runtimes_of(view.attributes)

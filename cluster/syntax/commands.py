@@ -32,7 +32,7 @@ def words_without_shell(command: str) -> list[str]:
 
 
 def check_words(words: Sequence[str], *, is_unchecked: bool = True) -> None:
-    """Raise ``ValueError`` for the operators in a command that an earlier release may have split.
+    """Raise ``ValueError`` for the operators in a command that 1.0.0 may have split and stored.
 
     Its quotes are gone, so what was likely quoted passes: a sentence, or the value of an option. Unless it
     ``is_unchecked`` by ``words_without_shell``, only && and || are refused, which are hardly ever data.

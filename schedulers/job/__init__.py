@@ -25,5 +25,5 @@ Who gets room (all PURE):
 * ``why``: what waits and why, computed when asked.
 
 ``triggers`` (PURE) checks a job that a schedule or a rule is about to start.
-``controller`` runs the rounds. ``quotas`` gives back what agents of an earlier release leave charged.
+``controller`` runs the rounds. ``quotas`` gives back what agents' reports have left charged.
 """

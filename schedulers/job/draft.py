@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from cluster import keys, offers
 from cluster.batch.sharing import priority_of
-from cluster.fit.demands import GANG_NAMES, JOB_DIRECTORIES, JOB_FILES, RELAYS
+from cluster.fit.demands import JOB_DIRECTORIES, JOB_FILES, RELAYS
 from cluster.fit.feasible import Judge, Need
 from cluster.offers.common import put_if
 from cluster.query import QueryInvalid
@@ -215,7 +215,6 @@ class JobDraft(Source):
             with_memory(step.run, memory), definition_of(self._state, step.run), self._view.job.team
         )
         more = [JOB_DIRECTORIES] * step.directories + [JOB_FILES] * (step.files is FilesUse.ASKED)
-        more += [GANG_NAMES] * (step.gang and JOB_FILES not in more and bool(need.networks))
         return replace(need, demands=(*need.demands, *more)) if more else need
 
     def _avoiding(self, need: Need, step: Step, choices: list[tuple[str, ...]]) -> Need:
@@ -285,7 +284,7 @@ class JobDraft(Source):
         cluster, name = self._view.cluster, draft.step.name
         waiting = (draft.fresh & draft.ready).bit_count()
         each = draft.pace.followers(waiting, draft.slots + self._started[name])
-        if not each or relays.has_older_machine(self._state, cluster):
+        if not each:
             return
         for leader in leaders:
             instance = self._state.instance(cluster, leader.instance)

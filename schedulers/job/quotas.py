@@ -1,6 +1,6 @@
 """Corrects teams' quotas when an agent's report did not adjust them. PURE.
 
-An agent of an earlier release reports that a task has stopped without refunding its team, and later deletes
+Data of 0.2.0: its agent reported that a task had stopped without refunding its team, and later deleted
 the task. The charge is a record of its own, so it is found here, and refunded once.
 
 An agent may not write charges, so a task that it takes in after a restore is charged here, and refunded here.

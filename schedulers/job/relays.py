@@ -12,11 +12,10 @@ ordinary records, so logs, secrets and stops need no second path, and no agent c
 from __future__ import annotations
 
 from cluster import offers
-from cluster.fit.demands import JOB_DIRECTORIES, RELAYS
 from cluster.records import NetworkMode, TaskDefinition
 from cluster.records.jobs import Attempt, Outcome, Step
 from cluster.records.tasks import RELAY_S, RELAY_TASKS_MAX
-from cluster.state import ClusterState, TaskView
+from cluster.state import TaskView
 from journal.offers import Offer
 from journal.util.lazy import dataclass
 from schedulers.job import outcomes
@@ -65,20 +64,6 @@ def allows_relays(step: Step, definition: TaskDefinition, request: PendingReques
         and definition.network_mode is not NetworkMode.AWSVPC
         and len(definition.container_definitions) == 1
     )
-
-
-def has_older_machine(state: ClusterState, cluster: str) -> bool:
-    """Whether an agent is connected that knows jobs, but no relays.
-
-    A scheduler of that release counts followers that are handed back as lost, and passes no claim on.
-    Schedulers are not in the state, but each is upgraded before the agent on its machine.
-    """
-    with_jobs = state.instance_ids_with(cluster, JOB_DIRECTORIES.attribute)
-    with_relays = state.instance_ids_with(cluster, RELAYS)
-    if len(with_jobs) <= len(with_relays):
-        return False
-    older = (state.instance(cluster, instance) for instance in set(with_jobs).difference(with_relays))
-    return any(view and view.connected for view in older)
 
 
 def passing_claim(holder: TaskView, follower: TaskView, now: float) -> Offer:

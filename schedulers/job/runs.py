@@ -1,6 +1,6 @@
 """Queued runs: tasks of one definition that wait for capacity. PURE.
 
-A run is submitted as a job of one step (``job_of_run``). Programs of earlier releases store a ``QueuedRun``
+A run is submitted as a job of one step (``job_of_run``). A program may store a ``QueuedRun``
 instead (``offers.enqueue``), which takes its turn among the jobs (``RunDraft``). Such a run leaves the queue
 when its last task is placed, and its tasks are never retried. So does a RunTask that waits, for each of its
 tasks (``QueuedRun.task``). No run is preempted.

@@ -20,7 +20,7 @@ from schedulers.schedule.messages import Queues
 from schedulers.schedule.zones import zone_of
 
 REPAIR_AGAIN_S = 60.0
-"""A scheduler of an earlier release whose clock is still wrong undoes each repair, and starts a run."""
+"""The pause between repairs. A scheduler whose clock is still wrong could undo each, and start a run."""
 REPAIRED = "a clock that was far ahead had put its progress in the future"
 
 

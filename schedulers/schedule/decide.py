@@ -2,7 +2,7 @@
 
 * Each time at which a schedule is due gets a record, once: the offer is conditional on the schedule and its
   progress. So any number of copies may decide.
-* A run is started by submitting a job, in the same offer. ``stored`` follows the runs of earlier releases.
+* A run is started by submitting a job, in the same offer. ``stored`` follows the runs of 0.2.0.
 * A run that nobody could start for longer than the schedule's ``startingDeadline`` is skipped, and listed.
 * A run ends when its job has. The job is not collected before that is written down.
 """

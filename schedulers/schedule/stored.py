@@ -1,4 +1,4 @@
-"""The runs that a scheduler of an earlier release has stored in the queue, and that have not ended. PURE."""
+"""Data of 0.2.0: the runs that its scheduler stored in the queue, and that have not ended. PURE."""
 
 from __future__ import annotations
 

@@ -3,8 +3,8 @@
 The scheduler talks to no registry. A deployment's first task pulls by tag and reports the digests that it
 got; the deployment records them, and all later tasks are told to run those. Until then one task starts at a
 time, or two machines could resolve a moving tag differently. Processes and images that came from no registry
-have no digest, and are never pinned. Neither is a deployment that an earlier version began: what its tasks
-report may be the id of an image, which no registry serves.
+have no digest, and are never pinned. Data of 0.2.0: neither is a deployment that it began, whose tasks
+may report the id of an image, which no registry serves.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def _first_digests(tasks: Iterable[TaskView], containers: set[str]) -> dict[str,
 def runs_other_image(view: TaskView, pinned: Mapping[str, str]) -> bool:
     """Say whether a task started before its deployment had digests, and got others. It is replaced.
 
-    One that was told the digests is not: an older agent ignores them, and would do so again.
+    One that was told the digests is not: its replacement would be told the same.
     """
     return bool(pinned) and any(
         pinned.get(name, digest) != digest and name not in view.task.image_digests

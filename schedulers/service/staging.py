@@ -206,10 +206,10 @@ def _is_silent(making: Making) -> bool:
 def _was_counted(making: Making, step: Step) -> bool:
     """Whether one balancer has counted errors for long enough. A restarted one has lost its counts."""
     shifts = ((balancer.shifts or {}).get(making.progress.primary.id) for balancer in _balancers(making))
-    minutes = [shift.counted_minutes for shift in shifts if shift]
+    minutes = [shift.counted_minutes or 0 for shift in shifts if shift]
     if not (minutes and making.service.desired_count):
         return True
-    return any(counted is None or counted >= min(step.wait_s or 0, COUNTED_S) // 60 for counted in minutes)
+    return any(counted >= min(step.wait_s or 0, COUNTED_S) // 60 for counted in minutes)
 
 
 def _has_names(making: Making) -> bool:

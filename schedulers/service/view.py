@@ -1,7 +1,7 @@
 """Translates a service's records into the model that the service scheduler decides on. PURE.
 
 How long a task runs is told by the records: by the clocks of the machine it is on and of who asks. Time
-alone makes it healthy only if its agent is too old to confirm that it still runs.
+alone makes it healthy only if no agent was asked to confirm that it still runs, or none of Synod's runs it.
 """
 
 from __future__ import annotations

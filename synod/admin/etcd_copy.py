@@ -45,7 +45,7 @@ class State(NamedTuple):
 class Stage(IntEnum):
     UNLEASED_KEYS = 0
     GRANTS = 1
-    """Only earlier versions stored this one."""
+    """Data of 1.0.0: only it stored this one."""
     LEASED_KEYS = 2
 
 

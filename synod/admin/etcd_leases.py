@@ -46,7 +46,7 @@ class SharedLeases(NamedTuple):
     ids: Sequence[int] = ()
     destination: str = ""
     renewed_after_s: float = 0.0
-    """Earlier versions stored this in place of ``ends_s``: every lease had its whole TTL then."""
+    """Data of 1.0.0: it stored this in place of ``ends_s``: every lease had its whole TTL then."""
     renewed_before_s: float = 0.0
     """A later renewal is a client's."""
     ends_s: Sequence[int] = ()

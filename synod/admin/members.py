@@ -27,8 +27,6 @@ STEP_TIMEOUT_S = 30.0
 REMOVED_BEFORE = "was removed before"
 """How ``journal.paxos.changes`` says that a member is gone already; for others it is unknown."""
 
-OLD_LEADER = "must be add, promote or remove"
-"""How a leader that knows no more than these refuses a move."""
 
 Tell = Callable[[str], None]
 
@@ -150,15 +148,7 @@ async def move(journal: Journal, node: int, endpoint: str) -> tuple[str, bool]:
     if there not in (None, node):
         raise InvalidRequest("endpoint", f"the node at {endpoint} is node {there}, not node {node}")
     was = next((member.endpoint for member in await journal.members() if member.node == node), endpoint)
-    try:
-        await ensure(journal, Move(NodeId(node), endpoint))
-    except InvalidRequest as error:
-        if OLD_LEADER not in str(error):
-            raise
-        raise ChangeRefused(
-            "the leader's version cannot change a member's address: upgrade it first, or let a newer "
-            "node lead (`synod transfer-leader NODE`)"
-        ) from None
+    await ensure(journal, Move(NodeId(node), endpoint))
     return was, there == node
 
 

@@ -20,8 +20,7 @@ from typing import NamedTuple
 import trio
 
 from journal.client import Journal, OfferRejected
-from journal.connection import NotTrusted
-from journal.errors import InvalidRequest, JournalError, Unavailable, VaultClosed, WrongCluster
+from journal.errors import InvalidRequest, JournalError, Unavailable, VaultClosed
 from journal.offers import Offer, Put
 from journal.rpc import methods
 from journal.rpc.client.blocking import ask
@@ -87,10 +86,7 @@ def _keys_of(member: NodeMember, access: Access, request: pb.KeysRequest) -> Nod
     try:
         reply: pb.KeysReply = ask(member.endpoint, methods.KEYS, request, (), CALL_S, access)
     except JournalError as error:
-        # It has just responded as a member, so "wrong cluster" means that it does not know this method.
-        is_old = isinstance(error, WrongCluster) and not isinstance(error, NotTrusted)
-        why = "its release cannot rotate the encryption key: upgrade it" if is_old else str(error)
-        return NodeKeys(member.node, error=why)
+        return NodeKeys(member.node, error=str(error))
     return NodeKeys(member.node, tuple(reply.ids))
 
 

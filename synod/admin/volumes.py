@@ -184,7 +184,7 @@ class Volumes:
         if not here.portable:
             raise VolumeRefused(f"volume {name} has a driver or driver options: Synod cannot copy its data")
         for instance, inspected in ((source, here), (target.id[:SHOWN], there)):
-            if not inspected.keeps_attributes:
+            if not inspected.keeps_attributes:  # Upgrade from 1.1.0
                 raise VolumeRefused(
                     f"the agent of instance {instance} is of an earlier release, and would drop the ACLs and"
                     f" extended attributes of volume {name}: upgrade it"
@@ -441,9 +441,7 @@ class Volumes:
         if view is None or not view.connected:
             raise AgentAway(f"the agent of instance {instance[:SHOWN]} is not connected")
         if instance not in self._state.inventories(self.cluster):
-            raise AgentAway(
-                f"the agent of instance {instance[:SHOWN]} has not reported its volumes: upgrade it"
-            )
+            raise AgentAway(f"the agent of instance {instance[:SHOWN]} has not reported its volumes yet")
         return view
 
     async def _inspect(self, instance: str, name: str) -> Inspected:

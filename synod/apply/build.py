@@ -112,7 +112,7 @@ class _Upload:
         self._saved: tuple[Parts, Manifest] | None = None
 
     async def send_to(self, keeper: Keeper) -> None:
-        """Send the layers that an agent lacks; failing that, as to an earlier release, the whole image."""
+        """Send the layers that an agent lacks; failing that, the whole image."""
         image = self._image
         try:
             parts, manifest = self._saved = self._saved or await self._save()

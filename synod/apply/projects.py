@@ -1,7 +1,7 @@
 """Groups a command's Compose files into projects.
 
-Files are merged, as by ``docker compose -f A -f B``. Earlier releases applied each as a project of its own,
-so one that plainly is still does: it has another ``name``, or is in another folder and can stand alone.
+Files are merged, as by ``docker compose -f A -f B``. A file is a project of its own only if it has
+another ``name``, or is in another folder and can stand alone.
 """
 
 from __future__ import annotations

@@ -65,7 +65,7 @@ def _agents(api: KeyTarget, cluster: str, family: str) -> list[Keeper]:
     try:
         if agents := image_keepers(api, cluster, family):
             return agents
-        why = f"cluster {cluster} has no connected agent of this version with Docker and a port (--logs)"
+        why = f"cluster {cluster} has no connected agent with Docker and a port (--logs)"
     except ImageError as error:
         why = printable(str(error))
     raise ImageError(f"a built image cannot be sent: {why}")

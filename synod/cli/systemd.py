@@ -28,7 +28,6 @@ DISK_FAILED = 3
 """The exit code of a node that must not be started over and over."""
 NODE_PRECEDENCE, PRECEDENCE = (1000, -900), (500, -800)
 """A program's weight for CPU and I/O, where other services have 100, and its ``OOMScoreAdjust``."""
-VACATE = "agent.host.vacate"
 
 
 @click.command(
@@ -231,11 +230,9 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
             "TasksMax=infinity",
             "# It is restarted without limit, unless its instance was deregistered",
             f"Environment=SYNOD_DEREGISTERED_EXIT={MISUSE}",
-            f"# Tasks are in {name}-tasks.scope. Those of earlier releases, or of an agent that is not root,",
-            "# are below this unit. From systemd 258 they must leave it before it can start again",
+            f"# Tasks are in {name}-tasks.scope. Those of an agent that is not root are below this unit",
             "Delegate=cpu memory pids",
             "DelegateSubgroup=agent",
-            f"ExecStopPost=-{' '.join(map(_quoted, [sys.executable, '-P', '-m', VACATE, given['--dir']]))}",
         )
     if program == "balancer":
         yield from ("# HAProxy outlives its balancer", "KillMode=process")

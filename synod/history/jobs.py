@@ -3,7 +3,7 @@
 Like ``placements``, it reads only the commits and shares no code with the scheduler.
 
 * No team exceeds its maximum (unless that is lowered), and its quota is its maximum minus its charges.
-* A team's task is charged to its quota exactly while it claims capacity (unless its agent is an old release).
+* A team's task is charged to its quota exactly while it claims capacity.
 * A task without its own capacity claim is placed only to inherit the claim of a task that runs before it.
 * No task of a job has two live attempts at once, or another attempt after a successful one.
 * An attempt has one outcome, and succeeds only if its task exited with 0.

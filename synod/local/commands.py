@@ -53,7 +53,7 @@ def first_peers(state: State, plan: NodePlan) -> list[NodePlan]:
 def agent_words(state: State, plan: AgentPlan, folder: Path) -> list[str]:
     words = ["agent", "--endpoints", _endpoints(state), "--dir", str(folder)]
     words += ["--introspection", "off"]  # there are many of them on this machine
-    words += ["--dynamic-ports=private"]  # also in a directory of an earlier release
+    words += ["--dynamic-ports=private"]  # Data of 1.1.0: in its directories too
     words += http_words(state, plan.name)
     words += ["--cpu", str(plan.cpu), "--memory", str(plan.memory)]
     if state.dns_port:

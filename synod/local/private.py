@@ -24,7 +24,7 @@ def close_files(folder: Path) -> None:
                 if (mode := path.stat().st_mode) & 0o077:
                     path.chmod(mode & 0o700)
     for current in folder.glob("node-*/CURRENT"):
-        if not exists(current.with_name(EXPOSURE)):  # or a node of an earlier release would serve all users
+        if not exists(current.with_name(EXPOSURE)):  # Data of 1.1.0: it would serve all users
             record_exposure(current.parent)
 
 

@@ -1,6 +1,6 @@
 """Whether a cluster's machines encrypt their tasks' traffic: chosen at its creation, and followed by all.
 
-The choice is a value of ``--wireguard`` in the journal. A cluster of an earlier release may have none.
+The choice is a value of ``--wireguard`` in the journal. Data of 1.1.0: a cluster may have none.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ async def _write(journal: Journal, machine: Machine) -> None:
 
 async def _read(journal: Journal) -> str:
     """Return the cluster's choice, or "" if it has none."""
-    with suppress(PermissionDenied):  # a node of an earlier release, whose cluster has made none
+    with suppress(PermissionDenied):  # Upgrade from 1.1.0: its nodes refuse the read, and have no choice
         if record := await journal.get(_KEY):
             return _mode_of(record.value)
     return ""

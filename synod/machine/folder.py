@@ -42,7 +42,7 @@ _LATER = (
     "no_confine",
     "dynamic_ports",
 )
-"""Fields that are written only if they are used: earlier releases refuse a file that has them."""
+"""Fields that are written only if used. Upgrade from 1.1.0: it refuses a file with an unknown one."""
 
 
 class MachineError(Exception):

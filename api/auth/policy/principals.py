@@ -162,7 +162,7 @@ class ToPass(NamedTuple):
 
     whole: tuple[Statement, ...]
     if_delegated: tuple[Statement, ...]
-    """Enough for a caller whose ``iam:PassRole`` is from an operator: in 0.2.0 there were no others."""
+    """Enough for a caller whose ``iam:PassRole`` is from an operator."""
 
 
 class HasState(Protocol):

@@ -89,7 +89,7 @@ def _project_name(written: Sequence[Document], variables: Mapping[str, str], rea
 def _former_names(
     written: Sequence[Document], variables: Mapping[str, str], reading: Reading
 ) -> Iterator[str]:
-    """Release 0.2.0 named each file by itself, and put ``name:`` before COMPOSE_PROJECT_NAME."""
+    """Data of 0.2.0: it named each file by itself, and put ``name:`` before COMPOSE_PROJECT_NAME."""
     for document in written:
         if isinstance(document.value, dict) and "services" in document.value:
             own = _name_in(document, variables, reading)

@@ -49,7 +49,7 @@ async def test_an_api_answers_from_the_copy_of_the_queues_that_it_is_given(tmp_p
     async with world(tmp_path) as here, api_process(here) as app, trio.open_nursery() as nursery:
         api = replace(app.api, queues=(given := Queues()))
         assert api.queues is given is not app.api.queues
-        nursery.start_soon(api.queues.run, api.journal, api.wall, api.log)  # as 0.2.0's programs start it
+        nursery.start_soon(api.queues.run, api.journal, api.log)
         await Client(replace(app, api=api), "sqs")("CreateQueue", QueueName="q")
         assert list(given.by_name) == ["q"]
         nursery.cancel_scope.cancel()
