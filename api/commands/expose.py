@@ -189,8 +189,6 @@ async def expose_service(
         if not (remove and await _remove_abandoned(session, await session.context(), wish, name)):
             raise
         return await list_routes(session, port=port)
-    if not remove and (outdated := outdated_balancers(call.state)):
-        raise Rejected(refusal(outdated[0]), "Nothing was changed.")
     group = await (_withdraw if remove else expose)(session, call, view, wish)
     if group and not call.state.balancer_processes:
         session.note(NO_BALANCER)
@@ -316,6 +314,8 @@ def without_rules(listener: Listener, rules: Iterable[Rule]) -> Mutation:
 
 async def check_route(session: Session, call: Call, wish: Exposure, cluster: str, group: str) -> None:
     """Refuse a route to the target group of a cluster's service, before anything is created."""
+    if outdated := outdated_balancers(call.state):
+        raise Rejected(refusal(outdated[0]))
     for route in wish.routes(call.state):
         action = "CreateRule" if _listener(call, route.port) else "CreateListener"
         await _require(session, call, route, action, group)

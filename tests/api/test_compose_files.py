@@ -14,9 +14,10 @@ from api.compose.translate.placement import DISTINCT
 from cluster import keys
 from cluster.containers.runtimes import RUNTIME_LABEL
 from cluster.deployments.exposed_secrets import unsafe_projects
-from cluster.fit.demands import NEWER_OPTIONS, OPTIONS
+from cluster.fit.demands import OPTIONS
 from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions
 from cluster.records.container_options import File as Copied
+from cluster.records.preparations import PREPARES
 from cluster.status.unenforced import unkept_volumes
 from journal.client import Journal
 from journal.offers import prefix_range
@@ -53,7 +54,7 @@ def vault(tmp_path, monkeypatch):
 
 
 async def start(it, name="d", **attributes):
-    await it.start(name, **{OPTIONS.attribute: "", NEWER_OPTIONS.attribute: "", **attributes})
+    await it.start(name, **{OPTIONS.attribute: "", PREPARES: "", **attributes})
     await trio.sleep(SETTLED_S)
 
 

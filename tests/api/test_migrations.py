@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 
 import pytest
 import trio
 
-from api.commands.session import Session
 from cluster.containers.runtimes import CONTAINER, DOCKER, RUNTIME, RUNTIME_LABEL
 from cluster.fit.demands import BORROWED_VOLUMES
 from cluster.records.services import Condition
-from journal.model.heartbeats import LEVEL, Heartbeat
 from tests.support.api.project_site import SETTLED_S, site
 from tests.support.api.projects import member
 from tests.support.api.tenants import KINDS, Refused
@@ -134,9 +131,9 @@ async def test_a_project_is_not_rolled_back_past_a_command_that_never_succeeded(
 
 async def test_a_command_that_borrows_volumes_waits_for_an_agent_that_lends_them(tmp_path, autojump_clock):
     async with site(tmp_path, KINDS) as shop:
-        await shop.start("old", **{RUNTIME: DOCKER})
+        await shop.start("foreign", **{RUNTIME: DOCKER})
         await shop.apply(migrated("1", **IN_DOCKER), name="data-shop", by="data")
-        assert "until an agent is upgraded" in str(shop.said["notes"]) and not shop.running()
+        assert not shop.running()
         await shop.start("d", **{RUNTIME: DOCKER, BORROWED_VOLUMES.attribute: ""})
         await trio.sleep(SETTLED_S)
         [job] = shop.running()
@@ -150,26 +147,6 @@ async def test_both_transports_say_that_replicas_do_not_share_an_images_volume(t
         assert "gets an empty one" in str(shop.said["notes"])
         await shop.command("admin", "EditService", name="shop-web", force=True, before=["other"])
         assert "gets an empty one" in str(shop.shared.notes)
-
-
-async def test_a_scheduler_of_1_0_0_is_given_nothing_that_it_would_ignore(
-    tmp_path, autojump_clock, monkeypatch
-):
-    async def statuses(session, _program):
-        status = await session.journal.status(session.journal.endpoints[0])
-        return [replace(status, processes=(Heartbeat("scheduler", "old", level=LEVEL),))]
-
-    monkeypatch.setattr(Session, "statuses_until", statuses)
-    async with site(tmp_path, KINDS) as shop:
-        await shop.apply(migrated("1", ()))
-        await shop.apply(migrated("2"))
-        with pytest.raises(Refused, match="would ignore the command"):
-            await shop.apply(migrated("3", **IN_DOCKER))
-        monkeypatch.setattr("api.apply.routes.outgoing", lambda *_: {"shop-web": {"a.example": "group"}})
-        with pytest.raises(Refused, match=r"a\.example is unavailable"):
-            await shop.apply(migrated("3", ()))
-        result = await shop.command("admin", "RollBackProject", name="shop")
-        assert "a.example is unavailable" in str(result["notes"])
 
 
 async def test_a_new_command_that_failed_runs_again_with_the_same_file(tmp_path, autojump_clock):

@@ -44,11 +44,8 @@ async def test_a_schedule_stays_paused_and_keeps_its_options_whatever_it_runs(tm
         assert (await add(shared, "job", timezone="UTC")).timezone == "UTC"
         assert "changed --timezone from Europe/Berlin to UTC" in notes(shared)
 
-        assert not (await add(shared, "job", defaulted=[])).enabled, "by a command of an earlier release"
+        assert not (await add(shared, "job", defaulted=[])).enabled
         assert "changed --overlap from forbid to allow" in notes(shared)
-        for target in ("job", "command"):
-            await add(shared, target, defaulted=[])
-            assert "it stays paused until `synod cron resume data-n`" in notes(shared)
         with pytest.raises(Refused, match="not authorized"):
             await add(shared, "command", "zebra")
 

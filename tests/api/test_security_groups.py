@@ -109,8 +109,8 @@ async def test_what_cannot_be_enforced_is_refused_with_the_reason(tmp_path, auto
         await accept(it.here, "unknown-security-groups")
         failures = (await it.aws("admin", "RunTask", taskDefinition="data-vpc", **network("a")))["failures"]
         assert {each["detail"] for each in failures} == {
-            f"cannot enforce security groups: its agent {why}"
-            for why in ("is too old", "does not run as root")
+            f"cannot enforce security groups: {why}"
+            for why in ("it does not run `synod agent`", "its agent does not run as root")
         }
         with pytest.raises(Refused, match="at most 5 groups, got 6"):
             await it.run("admin", "data-vpc", **network(*"abcd", "data", "zebra"))

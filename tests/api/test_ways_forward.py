@@ -36,7 +36,11 @@ async def join(it, cluster, number, *, is_edge, is_required=True):
     worker = ContainerInstance(registered_resources=(), host=host, address=address, tunnel=tunnel)
     await put(it, keys.instance(cluster, host), worker)
     if is_edge:
-        await put(it, Kind.BALANCER_PROCESS.key(host), BalancerProcess(host=host, source=address))
+        await put(
+            it,
+            Kind.BALANCER_PROCESS.key(host),
+            BalancerProcess(host=host, source=address, listeners_revision=0),
+        )
 
 
 async def test_no_route_is_made_that_no_balancer_has_a_tunnel_for(tmp_path, autojump_clock):

@@ -151,10 +151,9 @@ def test_nothing_is_redirected_until_every_balancer_has_the_certificate(journal)
 
 def test_an_order_waits_only_for_balancers_that_may_yet_answer(journal):
     taken = BalancerProcess(answers=(), troubles=("port 80 is not served: Address already in use",))
-    put(journal, keys.balancer_process("old"), BalancerProcess())
     put(journal, keys.balancer_process("taken"), taken)
     silent = https.silent_balancers(journal.state(), ISSUED)
-    assert "earlier release" in silent["old"] and "already in use" in silent["taken"]
+    assert "already in use" in silent["taken"]
     assert not https.awaits_balancers(journal.state(), ISSUED)
     assert https.is_stuck(journal.state(), replace(ISSUED, cause="port 80 is taken"), NOW)
     put(journal, keys.balancer_process("slow"), BalancerProcess(answers=()))
@@ -242,15 +241,13 @@ def test_a_report_from_before_a_change_of_the_routes_does_not_end_a_wait(journal
     put(journal, keys.listener("secure"), secure)
     assert not is_served_at(before)
     assert is_served_at(wanted_of(journal.state()).listeners_revision)
-    assert is_served_at(None), "a balancer of an earlier release"
 
 
 async def test_balancers_that_cannot_confirm_a_route_are_named(journal):
-    for name, revision in (("old", None), ("stuck", 0)):
-        put(journal, keys.balancer_process(name), BalancerProcess(listeners_revision=revision))
+    put(journal, keys.balancer_process("stuck"), BalancerProcess(listeners_revision=0))
     state = journal.state()
-    gone, old = expose._unconfirmed(state, ["gone", "old", "stuck"])
-    assert "gone has stopped reporting" in gone and "old is of an earlier release" in old
+    [gone] = expose._unconfirmed(state, ["gone", "stuck"])
+    assert "gone has stopped reporting" in gone
     port = state.listeners["secure"].record.port
     assert await expose._explain_lag(port, state) == ["balancer stuck has not applied the route yet"]
     assert await expose._explain_lag(port, NaiveJournal().state()) == [expose.NO_BALANCER]

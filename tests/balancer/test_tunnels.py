@@ -75,7 +75,7 @@ def test_either_end_can_require_the_tunnel(here, there, gateways):
         ((ALWAYS, OFF), {}, REFUSED, "no WireGuard"),
         ((OFF, ALWAYS), {"exempt": ["10.0.0.3"]}, REFUSED, "no WireGuard"),
         ((OFF, ALWAYS), {"exempt": [THERE]}, WARNED, "no WireGuard"),
-        ((AUTO, OLD), {}, WARNED, "too old"),
+        ((AUTO, OLD), {}, REFUSED, "host ports"),
         ((ALWAYS, ALWAYS), {"address": "192.0.2.9"}, WARNED, "HTTPS or TLS"),
     ],
 )
@@ -97,9 +97,8 @@ def test_only_a_lasting_lack_of_a_tunnel_keeps_a_machine_exempt():
     assert not any(tunnels(*pair).lacking for pair in ((AUTO, OLD), (None, AUTO), (ALWAYS, ALWAYS)))
 
 
-@pytest.mark.parametrize("there", [OLD, b"damaged"])
-def test_a_registration_that_is_rewritten_or_damaged_does_not_end_the_encryption(there):
-    wanted = judged(tunnels(AUTO, there, before=tunnels(AUTO, ALWAYS)))
+def test_a_damaged_registration_does_not_end_the_encryption():
+    wanted = judged(tunnels(AUTO, b"damaged", before=tunnels(AUTO, ALWAYS)))
     assert wanted.gateways == {THERE: GATEWAY} and not wanted.troubles
 
 

@@ -19,7 +19,7 @@ from cluster.messages.records import Envelope, Queue, Sent
 from cluster.records import Overlap, RunState, ScheduleProgress
 from cluster.records.events import Fired, Rule
 from cluster.state import At
-from cluster.status.processes import lacks_job_scheduler, warnings
+from cluster.status.processes import warnings
 from journal.errors import Unavailable
 from journal.model.clocks import Choice, choose
 from journal.model.heartbeats import PROCESSES_MAX, TTL_S, Heartbeat, Heartbeats
@@ -141,20 +141,17 @@ def test_only_a_scheduler_counts_as_one(role, is_listed):
     [
         ({}, ["no_scheduler", "no_api"]),
         ({"uptime_s": 2.0}, []),
-        ({"time_ms": 0}, []),
         ({"leader": None}, []),
         ({"peers": (PeerStatus(NodeId(2), True, 0.0, 0.0, Slot(0), 0, ""),)}, []),
         (
             {"peers": (PeerStatus(NodeId(2), False, 60.0, None, Slot(0), 0, "down"),)},
             ["no_scheduler", "no_api"],
         ),
-        ({"followed_by_older_clients": (keys.CLUSTERS,)}, ["no_api"]),
     ],
 )
 def test_a_process_is_missing_only_if_the_nodes_asked_would_know_of_it(facts, names):
     status = replace(said(1), **{"leader": 1, "uptime_s": 60.0, "time_ms": int(NOW * 1000), **facts})
     assert [warning.name for warning in warnings([status], NOW)] == names
-    assert lacks_job_scheduler([status]) is bool(names), "one of an earlier release does not count"
 
 
 @pytest.mark.parametrize("changed_at", [NOW, AHEAD])

@@ -91,7 +91,7 @@ def test_only_an_agent_that_provides_sandboxes_is_chosen():
     found = refusals(state(), need_of(sandboxed(definition())))
     assert {name: each and each.reason for name, each in found.items()} == {
         "able": None,
-        "old": "cannot provide a sandbox: its agent is too old",
+        "old": "cannot provide a sandbox: it does not run `synod agent`",
         "unable": "cannot provide a sandbox: bwrap is not installed",
     }
 

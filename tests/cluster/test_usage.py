@@ -152,7 +152,7 @@ async def test_any_number_of_frozen_agents_is_asked_a_few_at_a_time_and_given_up
 @pytest.mark.parametrize(
     ("fault", "is_complete"),
     [
-        (lambda it: it.statuses.update(b=404), False),  # an earlier release
+        (lambda it: it.statuses.update(b=404), False),
         (lambda it: it.statuses.update(b=403), False),
         (lambda it: it.away.update(b=NOW - 5), False),
         (lambda it: it.away.update(b=NOW - 500), False),
@@ -171,7 +171,7 @@ async def test_a_silent_machine_is_missed_only_by_what_ran_on_it(machines):
         return (await machines.source.ask("c", Query(NOW - 900, NOW, 300, match))).missing
 
     machines.statuses["b"] = 404
-    assert await missing() == {"b": "it keeps no history"}
+    assert (await missing())["b"].startswith("it answered 404")
     machines.away["b"] = NOW - 5
     assert await missing(service="web") and not await missing(service="free")
 

@@ -42,12 +42,10 @@ from cluster.records import (
     VolumeCopy,
     VolumeHome,
     VolumeInventory,
-    attributes,
     resources,
     task_of,
 )
 from cluster.records.backups import (
-    BACKUPS_2,
     Action,
     BackupPlan,
     BackupReport,
@@ -56,6 +54,7 @@ from cluster.records.backups import (
     Snapshot,
     Step,
 )
+from cluster.records.instances import VersionInfo
 from cluster.records.pins import Pinned
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets.access import why_not
@@ -208,7 +207,7 @@ def test_a_backup_that_nobody_starts_or_ends_is_missed():
     world.step(0)
     assert not world.trouble(LATE_S + 1) and "missed" in world.trouble(LATE_S + PLAN.time_limit_s)
     world.step(ANSWER_S + 1)
-    assert "may be of an earlier release" in world.trouble(ANSWER_S + 1)
+    assert "did not begin" in world.trouble(ANSWER_S + 1)
 
 
 def test_a_run_on_a_lost_machine_ends():
@@ -310,40 +309,29 @@ def test_a_shrunken_backup_is_an_alarm_until_the_next_one_and_is_not_retried():
     assert not world.trouble(DAY)
 
 
-@pytest.mark.parametrize(("known", "keep"), [({}, 0), ({BACKUPS_2: ""}, 14)])
-def test_an_agent_that_knows_no_periods_prunes_nothing(known, keep):
-    world = World(replace(PLAN, keep_monthly=3))
-    world.records[keys.instance("c", "a")] = replace(MACHINE, attributes=attributes(known))
-    assert world.step(0)[0].run.plan.keep == keep
-    world.report(1)
-    assert ("too old to keep days" in backup_rows(world.state, "c", 2)[0]["reason"]) == (keep == 0)
+def test_a_backup_keeps_its_plans_periods():
+    plan = replace(PLAN, keep_monthly=3)
+    assert World(plan).step(0)[0].run.plan == plan
 
 
-@pytest.mark.parametrize(
-    ("operation", "options", "refusal"),
-    [
-        ("BackUpVolume", {"accept": True}, "for --accept"),
-        ("BackUpVolume", {"keep_weekly": 4}, "to keep days, weeks or months"),
-        ("RestoreVolume", {"into": "trial"}, "for --into"),
-        ("RestoreVolume", {"repository": "/r", "secret": "restic"}, "for --into and --repository"),
-    ],
-)
-async def test_an_option_that_an_old_agent_would_ignore_is_refused(
-    tmp_path, autojump_clock, operation, options, refusal
-):
+@pytest.mark.parametrize("operation", ["BackUpVolume", "RestoreVolume"])
+async def test_an_agent_older_than_1_1_0_is_given_no_run(tmp_path, autojump_clock, operation):
     version = SecretVersion(id="v", stages=("AWSCURRENT",), created_at=0)
     async with shared_cluster(tmp_path, schedulers=0, teams=(), agents="a") as cluster:
         await cluster.app.api.live.latest()
         [home] = (view.id for view in cluster.state.instances(CLUSTER))
+        registration = cluster.state.instance(CLUSTER, home).record
+        of_1_0_0 = replace(registration, host="m1", version_info=VersionInfo(agent_version="1.0.0"))
         for key, record in {
+            keys.instance(CLUSTER, home): of_1_0_0,
             keys.inventory(CLUSTER, home): VolumeInventory(store="a", volumes={"data": VolumeCopy(id="one")}),
             keys.volume(CLUSTER, "data"): VolumeHome(name="data", instance=home),
             keys.backup_plan(CLUSTER, "data"): PLAN,
             keys.secret("restic"): StoredSecret(name="restic", versions=(version,)),
         }.items():
             await cluster.here.journal.put(key, record.pack())
-        with pytest.raises(Refused, match=f"too old {refusal}"):
-            await cluster.command("admin", operation, name="data", **options)
+        with pytest.raises(Refused, match=r"on m1 is older than 1\.1\.0"):
+            await cluster.command("admin", operation, name="data")
 
 
 def test_damage_is_an_alarm_at_once_and_is_passed_to_the_next_backup():

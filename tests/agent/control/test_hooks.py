@@ -82,7 +82,7 @@ def test_invalid_labels_are_refused(labels: dict[str, str], said: str) -> None:
     assert said in (replace(MAIN, docker_labels=labels).problem() or "")
 
 
-def test_tenants_may_have_hooks_and_old_agents_do_not_get_them() -> None:
+def test_tenants_may_have_hooks_and_only_agents_get_them() -> None:
     assert tenant_refusal(HOOKED, "web") is None
     assert HOOKS in demands_of(HOOKED)
     assert HOOKS not in demands_of(DEFINITION)

@@ -203,7 +203,7 @@ def test_always_allows_no_direct_route_even_without_a_tunnel(theirs: Tunnel | No
 @pytest.mark.parametrize(
     ("own", "theirs", "cause"),
     [
-        (Tunnel(public_key=KEYS[1]), None, "too old: upgrade it"),
+        (Tunnel(public_key=KEYS[1]), None, "has not registered a tunnel"),
         (Tunnel(why_not="`wg` is missing"), Tunnel(), "and here `wg` is missing"),
         (Tunnel(public_key=KEYS[1]), Tunnel(why_not="it is off"), "and there it is off"),
         (Tunnel(public_key=KEYS[1]), Tunnel(public_key=KEYS[1]), "both have one key"),

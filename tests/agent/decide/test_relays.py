@@ -177,28 +177,13 @@ async def test_relays_save_commits_and_keep_every_limit(tmp_path, autojump_clock
         ({}, {"main": {"port_mappings": (PortMapping(container_port=80, host_port=80),)}}, SHORT_S),
         ({}, {}, RELAY_S / 3),
     ],
-    ids=["an older agent", "a small array", "a port", "longer tasks"],
+    ids=["not an agent", "a small array", "a port", "longer tasks"],
 )
 async def test_other_tasks_are_placed_one_by_one(tmp_path, autojump_clock, machine, job, seconds):
     async with array(tmp_path, **machine) as made:
         made.script = lambda _link: (seconds, 0)
         await made.submit(**job)
         assert not (await made.judged()).followers
-
-
-@pytest.mark.parametrize("then", ["stays", "is upgraded", "is gone"])
-async def test_no_machine_gets_relays_while_one_may_run_an_older_scheduler(tmp_path, autojump_clock, then):
-    async with array(tmp_path) as made:
-        await made.machine("old", attrs=(JOB_DIRECTORIES.attribute,))
-        await made.here.until_connected(2)
-        if then != "stays":
-            await made.machines["old"][0].kill()
-            await made.here.until(lambda _: not made.here.instance("old").connected)
-        if then == "is upgraded":
-            await made.machine("old")
-            await made.here.until_connected(2)
-        await made.submit(count=2 * COUNT)  # enough wait, even if all four slots become free together
-        assert bool((await made.judged()).followers) == (then != "stays")
 
 
 async def test_none_waits_behind_a_long_task_and_that_gets_the_claim(tmp_path, autojump_clock):

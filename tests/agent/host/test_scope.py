@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import os
-import subprocess
 from contextlib import closing
 from pathlib import Path
 
@@ -12,9 +10,7 @@ import pytest
 
 from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.host import cgroups, scope
-from agent.host import vacate as vacating
-from agent.host.cgroups import Cgroups, remove_group
-from agent.host.size import mounts
+from agent.host.cgroups import Cgroups
 from synod.machine import shutdown
 from tests.support.agent.processes import local_task
 
@@ -100,46 +96,3 @@ def test_without_a_scope_the_unit_can_still_restart(root, monkeypatch, version: 
     with opened(warnings=(warnings := [])) as groups:
         assert place(groups) == root / top / "synod/i"
     assert warnings == ["only root can have a scope"]
-
-
-@pytest.mark.parametrize(("version", "top"), [("257", UNIT), ("258", SCOPE)])
-def test_a_stopping_unit_is_vacated_only_if_it_must_be(root, monkeypatch, version: str, top: str) -> None:
-    (root.parent / "version").write_text(version)
-    (root / UNIT / "synod").mkdir()
-    (root / UNIT / "cgroup.subtree_control").write_text("cpu memory")
-    monkeypatch.setattr(vacating, "MOUNTS", cgroups.MOUNTS)
-    monkeypatch.setattr(vacating, "OWN_GROUPS", cgroups.OWN_GROUPS)
-    vacating.main(root.parent)
-    assert [each.parent for each in root.glob("*/*/synod")] == [root / top]
-    if top == SCOPE:
-        assert (root / UNIT / "cgroup.subtree_control").read_text() == "-cpu -memory"
-        assert "Before=" not in (root.parent / "calls").read_text(), "its start would wait for this stop"
-        assert (
-            "Before=synod-agent.service" in (root.parent / "synod-agent-tasks.scope.d/order.conf").read_text()
-        )
-
-
-@pytest.mark.system
-def test_running_tasks_move_out_of_the_unit(tmp_path: Path) -> None:
-    """In the kernel's own hierarchy, whose controllers may belong to version 1."""
-    point = next(each.point for each in mounts(Path("/proc/self/mountinfo").read_text()) if each.version == 2)
-    top = Path(point, f"synod-test-vacate-{os.getpid()}")
-    unit, home, container = top / "unit", top / "home", "synod/i/t1/main"
-    spec = tmp_path / "tasks/t1/main/spec.json"
-    for folder in (unit / container, unit / "agent", home, spec.parent):
-        folder.mkdir(parents=True)
-    spec.write_text(
-        json.dumps({"cgroups": [f"{unit}/{container}/cgroup.procs"], "memoryEvents": f"{unit}/e"})
-    )
-    with subprocess.Popen(["sleep", "600"]) as task:
-        try:
-            (unit / container / "cgroup.procs").write_text(str(task.pid))
-            for _ in range(2):
-                vacating.vacate(unit, home, tmp_path)
-            [procs] = json.loads(spec.read_text())["cgroups"]
-            assert procs == f"{home}/{container}/cgroup.procs"
-            assert Path(procs).read_text().split() == [str(task.pid)]
-            assert [each.name for each in unit.iterdir() if each.is_dir()] == ["agent"]
-        finally:
-            for folder, _, _ in os.walk(top, topdown=False):
-                remove_group(Path(folder))

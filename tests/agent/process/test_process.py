@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import signal
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -19,7 +21,7 @@ from agent.decide.model import STOPPED_BEFORE_START, ContainerState, Phase
 from agent.host.folder import log_files
 from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
-from agent.supervision.state import TERMINATED, read_json, start_time
+from agent.supervision.state import TERMINATED, boot_id, read_json, start_time
 from cluster.records import KeyValue
 from tests.support.agent.processes import DEADLINE_S, Machine, ended, local_task, started, until_logged
 from tests.support.agent.processes import machine as machine
@@ -280,3 +282,26 @@ async def test_a_process_that_cannot_be_written_down_does_not_run(machine: Machi
     assert state.failed_to_start
     assert state.reason == "CannotStartContainerError: Is a directory"
     assert machine.log() == ""
+
+
+@pytest.mark.parametrize(("kill", "number"), [(False, signal.SIGTERM), (True, signal.SIGKILL)])
+async def test_a_container_under_a_supervisor_of_0_2_0_is_found_and_stopped(machine, kill, number) -> None:
+    """This process stands in for the supervisor, which had a plain lock and recorded its own start time."""
+    machine.file("lock").parent.mkdir(parents=True)
+    machine.file("spec.json").write_text("{}")
+    async with trio.open_nursery() as nursery:
+        run = partial(trio.run_process, ["sleep", "600"], check=False, start_new_session=True)
+        child = await nursery.start(run)
+        for name, pid in (("supervisor.json", os.getpid()), ("process.json", child.pid)):
+            facts = {"pid": pid, "startTime": start_time(pid), "bootId": boot_id(), "startedAt": 1.0}
+            machine.file(name).write_text(json.dumps(facts))
+        runtime = machine.agent()
+        with machine.file("lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            running = await runtime.inspect("t1", "main")
+            assert running.phase is Phase.RUNNING
+            assert await runtime.signal("t1", "main", kill=kill)
+            assert await child.wait() == -number
+            assert await runtime.inspect("t1", "main") == running, "until the supervisor has recorded its end"
+            machine.file("exit.json").write_text(json.dumps({"exitCode": 128 + number}))
+    assert (await runtime.changed("t1", "main", running)).exit_code == 128 + number

@@ -8,7 +8,6 @@ import pytest
 
 from api.stream import jobs as events
 from cluster import keys, offers
-from cluster.batch.jobs import newer_keys
 from cluster.codec import RecordInvalid
 from cluster.records import QueuedRun
 from cluster.records.jobs import PLAIN_STEPS_MAX, Dependency, Job, Step, When
@@ -76,12 +75,11 @@ def test_failures_of_steps_that_have_ended_count_towards_the_jobs_limit(shrink):
     assert world.complete("j") == "FAILED" and len(world.starts()) == 3
 
 
-def test_only_a_job_that_earlier_releases_refuse_is_compressed():
+def test_only_a_large_job_is_compressed():
     run = QueuedRun(task_definition="f:1", count=1)
     large = Job(name="j", steps=tuple(Step(name=f"s{n}", run=run) for n in range(PLAIN_STEPS_MAX + 1)))
     plain = replace(large, steps=large.steps[1:])
     assert Job.unpack(large.pack()) == large and 10 * len(large.pack()) < len(plain.pack())
-    assert newer_keys(large) and not newer_keys(plain)
     assert large.step("s0") is large.steps[0] and plain.step("s0") is None
     for damaged in ("", "!", large.to_map()["steps"][:100]):
         with pytest.raises(RecordInvalid, match="steps: expected"):

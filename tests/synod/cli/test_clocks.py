@@ -241,12 +241,3 @@ def test_status_names_missing_processes_but_not_while_older_ones_may_run(machine
     until(lambda: machines.warnings() == [])
     scheduler.process.send_signal(signal.SIGSTOP)
     until(lambda: machines.warnings() == ["no_scheduler"])
-
-
-@pytest.mark.slow
-def test_beside_older_nodes_processes_work_and_nothing_is_claimed(machines, tmp_path_factory):
-    machines.nodes(None, source=shared(SECOND, tmp_path_factory).source())
-    machines.schedule("late", changed_at=time.time() - 120)
-    machines.start("scheduler").readyz("ok")
-    until(lambda: machines.progress("late").through)
-    assert machines.warnings() == []

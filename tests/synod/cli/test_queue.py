@@ -8,9 +8,7 @@ from typing import Any
 
 import pytest
 
-from api.commands.session import _arguments
 from cluster.records.shares import Hold
-from synod.cli.client import call
 from synod.cli.queue import _hold_cells
 from synod.local import LocalCluster
 from tests.support.paced import until
@@ -109,24 +107,13 @@ def test_what_is_due_runs_and_says_how_it_ended(synod):
         assert refused.code in (1, 64) and named in refused.err, refused
 
 
-def test_a_schedule_that_is_added_again_stays_as_it_was(synod, monkeypatch):
+def test_a_schedule_that_is_added_again_stays_as_it_was(synod):
     add = ("cron", "add", "@yearly", "--name", "again")
     assert synod(*add, "--timezone", "Europe/Berlin", "-e", "A=1", "--", "true").code == 0
     assert synod("cron", "pause", "again").code == 0
     done = synod(*add, "--", "false")
     assert "stays paused" in done.out and "kept --timezone Europe/Berlin, --env A" in done.err, done
     assert "removed --env A" in synod(*add, "--env-file", "/dev/null", "--", "false").err
-
-    async def as_released(session, *, cluster: str):
-        raise AssertionError
-
-    def older_api(target, service, operation, params):
-        if "defaulted" in params:
-            _arguments(as_released, params)
-        return call(target, service, operation, params)
-
-    monkeypatch.setattr("synod.cli.cron.call", older_api)
-    assert "earlier release" in synod(*add, "--", "false").err
     assert synod("cron", "rm", "again").code == 0
 
 

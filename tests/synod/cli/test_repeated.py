@@ -137,7 +137,7 @@ def calls(monkeypatch):
     return of
 
 
-def test_an_older_api_knows_the_parameters_of_single_values(calls):
+def test_single_values_are_sent_without_more_parameters(calls):
     [create] = calls("service create web --image x -p 8080:80 --certificate c")
     assert (create["expose"], create["ports"]) == (8080, [80])
     assert create["route"] == {"tcp": True, "certificate": "c"} and "more_route" not in create
@@ -160,7 +160,9 @@ async def test_every_combination_becomes_a_route(tmp_path, autojump_clock, calls
         async def synod(line):
             return [await shared.command("admin", **call) for call in calls(line)]
 
-        balancer = BalancerProcess(ports=(80, 81, 82, 83), troubles=("port 99 is busy",))
+        balancer = BalancerProcess(
+            ports=(80, 81, 82, 83), troubles=("port 99 is busy",), listeners_revision=0
+        )
         await shared.here.journal.put(keys.balancer_process("p"), balancer.pack())
         create = "service create web --image x -d --port 8000 --host a --host b --expose 80"
         with pytest.raises(Refused, match="port 99 is busy"):

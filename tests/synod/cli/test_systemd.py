@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from agent.host import vacate
 from synod.cli.app import app
 from synod.local.state import free_ports
 from tests.synod.cli.conftest import READY_S, Synod
@@ -71,7 +70,6 @@ def test_units_start_again_and_stop_gently(synod: Synod) -> None:
     assert agent["Environment"] == f"SYNOD_DEREGISTERED_EXIT={agent['RestartPreventExitStatus']}", (
         "a removed agent gives up"
     )
-    assert f" -m {vacate.__name__} /var/lib/synod-agent" in agent["ExecStopPost"]
     for weight in ("CPUWeight", "IOWeight"):
         assert int(node[weight]) > int(agent[weight]) > 100
     assert int(node["OOMScoreAdjust"]) < int(agent["OOMScoreAdjust"]) < 0

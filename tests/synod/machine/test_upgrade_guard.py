@@ -1,15 +1,22 @@
-"""A server is not upgraded while the majority depends on it, or if that would cut a site off."""
+"""A machine is not upgraded while the majority depends on it, or while something too old runs."""
 
-from unittest.mock import Mock
+import json
+import os
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 
-from agent.decide.paths import CUT_OFF
+from agent.supervision.state import boot_id, start_time
 from cluster import keys
-from cluster.records.instances import Alive, ContainerInstance, Tunnel
-from cluster.state import ClusterState
-from journal.status import NodeMember
-from synod.machine import running
+from cluster.records.balancing import BalancerProcess
+from journal.errors import Unavailable
+from journal.model.heartbeats import Heartbeat
+from journal.status import NodeMember, NodeStatus
+from synod.machine import outdated, running
+from synod.machine.folder import MachineError
+from synod.machine.plan import SERVER, WORKER
+from tests.support.api.tenants import shared_cluster
 
 
 @pytest.mark.parametrize("is_unwell", [False, True])
@@ -21,19 +28,51 @@ def test_a_voter_whose_disk_hangs_does_not_count(monkeypatch, is_unwell):
     assert running._unwell_voters(Mock(), Mock(node=1)) == [f"node 2: {health}"] * is_unwell
 
 
+def upgrade(monkeypatch, tmp_path, roles, *, level=3, force=False):
+    """Upgrade a machine whose nodes list a scheduler of this level; return whether it restarted anything."""
+    status = Mock(NodeStatus, processes=[Heartbeat("scheduler", "db2", level=level)])
+    journal = Mock(statuses=AsyncMock(return_value={"db1:7401": status, "db2:7401": Unavailable("down")}))
+    monkeypatch.setattr(running.roster, "on_journal", lambda _folder, use: trio.run(use, journal))
+    monkeypatch.setattr(running, "_restart", restart := Mock())
+    running.upgrade(Mock(path=tmp_path, read=lambda: Mock(roles=roles)), Mock(), print, force=force)
+    return restart.called
+
+
+@pytest.mark.parametrize("role", [SERVER, WORKER])
+def test_an_upgrade_is_refused_beside_a_scheduler_of_1_0_0(monkeypatch, tmp_path, role):
+    with pytest.raises(MachineError, match=r"scheduler db2 is older than 1\.1\.0\. Upgrade it to"):
+        upgrade(monkeypatch, tmp_path, [role], level=2)
+    assert upgrade(monkeypatch, tmp_path, [role], level=2, force=True)
+
+
+async def test_a_server_names_a_balancer_of_1_0_0(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0, teams=(), agents="a") as cluster:
+        journal = cluster.here.journal
+        await outdated.require_current_workers(journal)
+        await journal.put(keys.balancer_process("edge"), BalancerProcess(shifts={}, answers=()).pack())
+        with pytest.raises(MachineError, match="balancer edge is older"):
+            await outdated.require_current_workers(journal)
+
+
 @pytest.mark.parametrize(
-    ("tunnel", "warning", "is_refused"),
+    ("unit", "is_running", "is_refused"),
     [
-        (Tunnel(is_required=True), f"{CUT_OFF} m2: WireGuard gets no answer", True),
-        (Tunnel(is_required=True), "its clock is off", False),
-        (Tunnel(), f"{CUT_OFF} m2", False),
-        (Tunnel(is_required=True, serves_host_ports=True), f"{CUT_OFF} m2", False),
+        ("system.slice/synod-agent.service", True, True),
+        ("system.slice/synod-agent.service", False, False),
+        ("synod.slice/synod-agent-tasks.scope", True, False),
     ],
 )
-def test_requests_are_not_moved_into_a_tunnel_that_is_broken(tunnel, warning, is_refused):
-    records = {
-        keys.instance("default", "i1"): ContainerInstance(registered_resources=(), host="m1", tunnel=tunnel),
-        keys.alive("default", "i1"): Alive(incarnation="1", warning=warning),
+def test_a_running_task_in_the_agents_unit_is_named(monkeypatch, tmp_path, unit, is_running, is_refused):
+    (container := tmp_path / "agent/tasks/t1/main").mkdir(parents=True)
+    process = {
+        "pid": os.getpid(),
+        "startTime": start_time(os.getpid()) + (not is_running),
+        "bootId": boot_id(),
     }
-    (state := ClusterState()).load(((key, record.pack(), 1) for key, record in records.items()), 1)
-    assert running._broken_tunnels(state) == [f"on m1, {warning}"] * is_refused
+    (container / "process.json").write_text(json.dumps(process))
+    groups = [f"/sys/fs/cgroup/{unit}/synod/i/t1/main/cgroup.procs"]
+    (container / "spec.json").write_text(json.dumps({"cgroups": groups}))
+    if is_refused:
+        with pytest.raises(MachineError, match=r"inside synod-agent\.service.*: t1"):
+            upgrade(monkeypatch, tmp_path, [WORKER])
+    assert upgrade(monkeypatch, tmp_path, [WORKER], force=is_refused)
