@@ -12,6 +12,7 @@ Reading and writing:
 * ``excerpt``: reads a part of a state once.
 * ``feed``: keeps a state up to date. ``query``: the query language. ``offers``: every change as one offer.
 * ``update``: the two ways to read, modify and write a record.
+* ``outdated``: which running processes are too old to work with this release.
 
 The rules of each subject:
 

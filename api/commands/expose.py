@@ -55,6 +55,7 @@ from cluster.network.https import (
 from cluster.network.targets import balanced_services, group_of_arn, used_groups
 from cluster.network.tunnels import why_unreachable
 from cluster.ops import ServiceNotFound
+from cluster.outdated import outdated_balancers, refusal
 from cluster.records import (
     Action,
     Balancer,
@@ -72,7 +73,6 @@ from cluster.records.balancing import DELAY_ATTRIBUTE
 from cluster.records.certificates import SECRETS, host_refusal
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of
-from cluster.status.outdated import outdated_balancers, refusal
 from cluster.storage.volumes import volumes_of_service
 from journal.offers import Delete, Mutation
 from journal.util.lazy import dataclass

@@ -8,12 +8,11 @@ from dataclasses import replace
 from api.commands.backups import MANAGE, Place, busy_runs, carry_out, new_id, require_plan
 from api.commands.deploy import require_secret
 from api.commands.session import Json, Misused, Rejected, Session
-from cluster import offers
+from cluster import offers, outdated
 from cluster.ops import find_cluster, find_instance
 from cluster.records import InstanceStatus
 from cluster.records.backups import SNAPSHOT_ID, TIME_LIMIT_S_MAX, Action, BackupPlan, BackupRun
 from cluster.state import ClusterState, InstanceView
-from cluster.status import outdated
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused
 from cluster.storage.volumes import SHOWN, why_out_of_reach

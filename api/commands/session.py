@@ -24,7 +24,7 @@ from api.commands import AWS_SERVICES, OPERATIONS, READS, REPEATS_MAX, SERVICE
 from cluster.codec import Record, on_wire
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.ops import ClusterError, find_cluster, near
-from cluster.status.outdated import outdated_programs, refusal
+from cluster.outdated import outdated_programs, refusal
 from journal.client import Journal
 from journal.errors import JournalError
 

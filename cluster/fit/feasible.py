@@ -20,6 +20,7 @@ from cluster.fit.demands import SECURITY_GROUPS, Demand, demands_of
 from cluster.fit.strategies import allowed_pools
 from cluster.kinds import Kind
 from cluster.network.reach import Reach
+from cluster.outdated import OLDEST_RELEASE, WAY_FORWARD, has_outdated_agent
 from cluster.query import Budget, BudgetSpent, InstanceFacts, Query, QueryInvalid, compiled, facts_of
 from cluster.records import (
     Capacity,
@@ -45,7 +46,6 @@ from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import At, ClusterState, InstanceView
 from cluster.state.indexes import PAGE_MAX
 from cluster.state.planned import less
-from cluster.status.outdated import OLDEST_RELEASE, WAY_FORWARD, has_outdated_agent
 from cluster.storage.volumes import Whereabouts, is_in_directory, volumes_of
 from journal.offers import Offer
 from journal.util.lazy import dataclass

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 
-from cluster.status.outdated import outdated_programs, refusal
+from cluster.outdated import outdated_programs, refusal
 from journal.model.clocks import agree, majority_time, skew_text
 from journal.model.heartbeats import LATEST_LEVEL, TTL_S
 from journal.status import Alarm, NodeStatus

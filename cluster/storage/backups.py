@@ -10,14 +10,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from cluster import keys
+from cluster import keys, outdated
 from cluster.keys import Kind
 from cluster.offers.common import label_of, put_if
 from cluster.records import ContainerDefinition, DesiredStatus, InstanceStatus, LastStatus, ServiceStatus
 from cluster.records.backups import Action, BackupPlan, BackupReport, BackupRun, RepositoryCheck, Step
 from cluster.records.pins import Pinned
 from cluster.state import At, ClusterState, TaskView
-from cluster.status import outdated
 from cluster.storage.volumes import SHOWN, copies, locate, tasks_using, volumes_of_task
 from journal.offers import Delete, Offer, prefix_range
 

@@ -24,7 +24,7 @@ from botocore.credentials import Credentials
 from api.aws.errors import UNKNOWN
 from api.commands import PATH, QUERY_CHARACTERS_MAX, READS
 from api.core.settings import EXEC_PATH, FILES_PATH, IMAGE_PATH, LOGS_PATH, REGION_DEFAULT
-from cluster.status.outdated import OLDEST_RELEASE, WAY_FORWARD
+from cluster.outdated import OLDEST_RELEASE, WAY_FORWARD
 from journal.util.trust import outside_context
 from synod.cli.api_client import KeyTarget
 from synod.cli.common import GRACE_S

@@ -7,7 +7,7 @@ from pathlib import Path
 from agent.process.files import attempt_folder
 from agent.supervision.state import read_json
 from cluster.feed import follow
-from cluster.status.outdated import outdated_agents, outdated_balancers, outdated_programs, refusal
+from cluster.outdated import outdated_agents, outdated_balancers, outdated_programs, refusal
 from journal.client import Journal
 from journal.status import NodeStatus
 from synod.local.tasks import running_containers

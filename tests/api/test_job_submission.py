@@ -19,6 +19,7 @@ from api.ecs.sweep import Sweep
 from cluster import keys
 from cluster.batch.jobs import JobNotFound, slurm_id
 from cluster.containers import sandbox
+from cluster.containers.runtimes import needs_container, needs_processes
 from cluster.records import DefinitionStatus
 from cluster.records.jobs import PLAIN_STEPS_MAX
 from journal.client import OfferRejected
@@ -200,9 +201,7 @@ async def test_an_image_decides_the_runtime_and_a_sandbox_is_one(tmp_path, autoj
         _, names = await it.submit({**ONE, "b": {"image": "b"}, "c": {"command": "c", "sandbox": True}})
         a, b, c = (it.state.definition(name).record for name in names)
         assert [each.container_definitions[0].image for each in (a, b)] == ["", "b"]
-        runtimes = [each.placement_constraints[0].expression for each in (a, b)]
-        either = "attribute:runtime == {} or attribute:synod.runtimes exists"
-        assert runtimes == [either.format("process"), either.format("docker")]
+        assert needs_processes(a) and needs_container(b)
         assert c == sandbox.sandboxed(c) and sandbox.memory_mib(c) == sandbox.MEMORY_MIB_DEFAULT
 
 

@@ -55,6 +55,9 @@ def w(monkeypatch, autojump_clock):
         async def no_scheduler(self):
             return ""
 
+        async def statuses_until(self, program):
+            return []
+
         def note(self, text):
             world.notes.append(text)
 

@@ -39,7 +39,7 @@ async def join(it, cluster, number, *, is_edge, is_required=True):
         await put(
             it,
             Kind.BALANCER_PROCESS.key(host),
-            BalancerProcess(host=host, source=address, listeners_revision=0),
+            BalancerProcess(host=host, source=address, listeners_revision=1 << 40),
         )
 
 

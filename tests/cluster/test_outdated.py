@@ -9,11 +9,11 @@ from api.commands.session import Session
 from cluster import keys
 from cluster.fit.demands import BORROWED_VOLUMES
 from cluster.fit.feasible import Judge, Need
+from cluster.outdated import OLDEST_AGENTS_ATTRIBUTE, outdated_agents
 from cluster.records import Alive, Claim, ContainerInstance, attributes, resources
 from cluster.records.balancing import BalancerProcess
 from cluster.records.instances import VersionInfo
 from cluster.state import ClusterState
-from cluster.status.outdated import OLDEST_AGENTS_ATTRIBUTE, outdated_agents
 from cluster.status.processes import warnings
 from journal.model.heartbeats import Heartbeat
 from synod.cli.api_client import KeyTarget

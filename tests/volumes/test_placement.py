@@ -446,11 +446,11 @@ def test_no_task_is_placed_while_the_predecessor_of_its_volume_runs() -> None:
     )
 
 
-def test_an_old_agent_keeps_its_task_until_it_can_hand_the_data_over() -> None:
+def test_an_agent_that_has_reported_no_volumes_keeps_its_task_until_it_can_hand_the_data_over() -> None:
     world, _ = with_own_volume(old="abc")
     [task] = world.tasks()
     release = world.update(definition=world.register(definition(name="kept", labels=KEPT)))
     world.run(60)
-    assert [view.id for view in world.running()] == [task.id] and world.says("upgrade the agent")
+    assert [view.id for view in world.running()] == [task.id] and world.says("start the agent")
     world.has(task.instance)
     world.run_until(lambda: world.running(deployment=release), 120)

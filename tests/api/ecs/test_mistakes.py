@@ -115,7 +115,9 @@ async def test_a_service_announces_what_is_wrong_with_its_listeners(tmp_path, au
         await balance(it, "1", ("sg-typo",), protocol="HTTPS", certificates=("pem",), ssl_policy="TLS13")
         await trio.sleep(1)
         troubles = (certificate_trouble("pem", "the secret does not exist"),)
-        await put(it, Kind.BALANCER_PROCESS, "p", BalancerProcess(troubles=troubles, listeners_revision=0))
+        await put(
+            it, Kind.BALANCER_PROCESS, "p", BalancerProcess(troubles=troubles, listeners_revision=1 << 40)
+        )
         await trio.sleep(1)
         await it.here.journal.offer(Offer((Delete(Kind.LISTENER.key("l")),)))
         announced = str(await events(it))

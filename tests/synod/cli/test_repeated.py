@@ -161,7 +161,7 @@ async def test_every_combination_becomes_a_route(tmp_path, autojump_clock, calls
             return [await shared.command("admin", **call) for call in calls(line)]
 
         balancer = BalancerProcess(
-            ports=(80, 81, 82, 83), troubles=("port 99 is busy",), listeners_revision=0
+            ports=(80, 81, 82, 83), troubles=("port 99 is busy",), listeners_revision=1 << 40
         )
         await shared.here.journal.put(keys.balancer_process("p"), balancer.pack())
         create = "service create web --image x -d --port 8000 --host a --host b --expose 80"
