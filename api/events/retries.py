@@ -13,6 +13,7 @@ from typing import Any
 from cluster.records.events import Delivery
 from cluster.state import At
 from journal.offers import Delete, Offer, Put
+from journal.util.backoff import doubled_s
 
 RETRIES = 185
 AGE_S = 24 * 3_600
@@ -36,7 +37,7 @@ def expires_at(delivery: Delivery, target: Mapping[str, Any]) -> float:
 def failed(delivery: Delivery, target: Mapping[str, Any], error: Undelivered, now: float) -> Delivery:
     """Return a delivery after a failed attempt. Without a ``retry_at`` it is to be given up."""
     retries = target.get("RetryPolicy", {}).get("MaximumRetryAttempts", RETRIES)
-    delay_s = max(min(2.0**delivery.attempts, DELAY_S_MAX), error.wait_s)
+    delay_s = max(doubled_s(1.0, delivery.attempts, DELAY_S_MAX), error.wait_s)
     is_over = error.is_final or delivery.attempts >= retries
     retry_at = 0.0 if is_over else min(now + delay_s, expires_at(delivery, target))
     return replace(delivery, attempts=delivery.attempts + 1, error=str(error), retry_at=retry_at)

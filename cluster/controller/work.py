@@ -20,6 +20,7 @@ from sortedcontainers import SortedList
 
 from cluster.controller import Key
 from journal.offers import Offer, Rejected
+from journal.util.backoff import doubled_s
 from journal.util.lazy import dataclass
 
 BACKOFF_MIN_S = 0.05
@@ -183,8 +184,10 @@ class WorkQueue:
     def _back_off(self, pace: Pace, part: str, failure: Failure, now: float) -> None:
         backoff = pace.backoffs.setdefault(part, _Backoff(failure))
         backoff.failure, backoff.count = failure, backoff.count + 1
-        wait_s = BACKOFF_MIN_S * 2.0 ** min(backoff.count, 16)
-        wait_s = min(wait_s, RETRY_MAX_S) if failure.is_transient else min(10 * wait_s, BACKOFF_MAX_S)
+        if failure.is_transient:
+            wait_s = doubled_s(BACKOFF_MIN_S, backoff.count, RETRY_MAX_S)
+        else:
+            wait_s = doubled_s(10 * BACKOFF_MIN_S, backoff.count, BACKOFF_MAX_S)
         # Never at once: a receipt need not say at which revision the other copy won.
         backoff.until = now + self._rng.uniform(0.3, 1.0) * wait_s
         if not part:

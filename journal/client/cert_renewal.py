@@ -16,6 +16,7 @@ from journal.errors import JournalError
 from journal.fleet import Fleet
 from journal.security.credentials import Credentials
 from journal.security.lifetime import RENEWED_AT
+from journal.util.backoff import doubled_s
 
 POLL_S_MAX = 60.0
 POLLS_PER_LIFETIME = 40
@@ -23,6 +24,7 @@ POLLS_PER_LIFETIME = 40
 QUIET_POLL_S, POLLS_PER_S = 300.0, 1
 """For a low-traffic client that knows the CAs to be unchanged: the seconds between its polls for CA changes,
 and the limit on polls per second of all such clients together. Each poll costs a TLS handshake."""
+DELAY_S_MAX = 512.0
 INITIAL_DELAY_S = 2.0
 """Delay before the first poll for CA changes; that poll also registers a certificate that was issued offline.
 It is the initial retry delay too, which doubles after each failure."""
@@ -88,7 +90,7 @@ class CertificateRenewer:
                 polled = generation if polled in (0, generation) else 0
             except (JournalError, OSError) as error:
                 self._log_failure(error)
-                pause_s, failures = INITIAL_DELAY_S * 2 ** min(failures, 8), failures + 1
+                pause_s, failures = doubled_s(INITIAL_DELAY_S, failures, DELAY_S_MAX), failures + 1
 
     async def _sleep(self, about_s: float) -> None:
         """Sleep for 50 to 100 % of ``about_s``, or until the ``news`` callback signals a CA change."""

@@ -76,6 +76,7 @@ from journal.offers import (
     pack_offer,
 )
 from journal.types import Revision
+from journal.util.backoff import doubled_s
 
 log = logging.getLogger("journal.client")
 
@@ -708,9 +709,10 @@ class Submitter:
         self._deliver(pending, self._unknown(pending, why))
 
     async def _handle_overload(self, message: Message, error: Overloaded) -> list[Message]:
-        delay = max(error.retry_after_ms / 1000, self._config.backoff_min_s) * 2 ** min(message.overloads, 8)
+        first_s = max(error.retry_after_ms / 1000, self._config.backoff_min_s)
+        delay_s = doubled_s(first_s, min(message.overloads, 8), self._config.overload_delay_max_s)
         message.overloads += 1
-        await trio.sleep(min(delay, self._config.overload_delay_max_s) * self._router.rng.uniform(1.0, 1.5))
+        await trio.sleep(delay_s * self._router.rng.uniform(1.0, 1.5))
         # Split it eventually: a message that alone exceeds the node's limit would never be admitted.
         return self._bisect(message) if message.overloads >= 3 else [message]
 

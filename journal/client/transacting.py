@@ -23,6 +23,7 @@ from journal.client.turns import Turn
 from journal.errors import InvalidRequest, JournalError, OfferInvalid, RevisionCompacted, Unavailable
 from journal.offers import Expired, Offer, Reason, Rejected, Verdict
 from journal.types import Revision
+from journal.util.backoff import doubled_s
 
 if TYPE_CHECKING:
     from journal.client.caller import Caller
@@ -147,7 +148,7 @@ class _Contender:
         # A rejection arrives just after the winner's commit, which is the best time to try again. So only
         # every second one is followed by the sleep that thins out the rivals.
         if self._rejections % 2 == 0:
-            limit_s = min(self._router.config.backoff_max_s, 0.001 * 2.0 ** min(self._rejections, 32))
+            limit_s = doubled_s(0.001, self._rejections, self._router.config.backoff_max_s)
             _wake, wait = self._caller.signal(self._router.rng.uniform(0, limit_s))
             await wait()
 

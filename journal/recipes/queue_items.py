@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from journal.limits import LEASE_TTL_MS_MIN
 from journal.offers import Delete, Mutation, Put, prefix_range
+from journal.util.backoff import doubled_s
 from journal.versions import Record
 
 ITEM_ID = rb"[0-9a-f]{36}"
@@ -89,8 +90,7 @@ def new_id(revision: int, nonce: int, index: int) -> bytes:
 
 def delay_s(first_s: float, attempts: int) -> float:
     """Return how long an item waits after this many attempts."""
-    doubled_s = min(first_s * 2.0 ** min(attempts - 1, 64), DOUBLED_DELAY_S_MAX)
-    return max(doubled_s, first_s, LEASE_TTL_MS_MIN / 1000)
+    return max(doubled_s(first_s, attempts - 1, DOUBLED_DELAY_S_MAX), first_s, LEASE_TTL_MS_MIN / 1000)
 
 
 def items_of(name: bytes, page: Iterable[tuple[bytes, Record]]) -> list[Item]:

@@ -14,6 +14,7 @@ from cluster.kinds import NAME
 from cluster.records import ContainerStatus, StopCode, TaskDefinition, TaskStatus
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, RetryRule, Step
 from cluster.records.tasks import INTERRUPTED, SYNOD_STOPPED, VANISHED
+from journal.util.backoff import doubled_s
 
 LOSSES_MAX = 10
 """A task whose attempts were lost this often fails: it may be what brings machines down."""
@@ -118,7 +119,7 @@ def following(
     if losses >= LOSSES_MAX or max(each.number for each in group) + 1 >= ATTEMPT_NUMBERS:
         return []
     blamed = [each.instance for each in group if each in failed or each in lost]
-    delay_s = min(step.retry_delay_s * 2 ** (failures - 1), max(RETRY_DELAY_S_MAX, step.retry_delay_s))
+    delay_s = doubled_s(step.retry_delay_s, failures - 1, max(RETRY_DELAY_S_MAX, step.retry_delay_s))
     was_short = any(each.reason.startswith(OUT_OF_MEMORY) for each in failed)
     more = min(2 * memory, step.max_memory or 0) if was_short else 0
     return [

@@ -15,6 +15,7 @@ from cluster.query import QueryInvalid
 from cluster.records import StrategyType
 from cluster.state import TaskView
 from cluster.storage.volumes import as_service_runs
+from journal.util.backoff import doubled_s
 from journal.util.lazy import dataclass
 from journal.util.text import counted
 from schedulers.job.pending import Unplaceable, definition_of, need_of_run
@@ -91,7 +92,7 @@ class Forecast:
         if tasks and not pool.moves_tasks:
             return f"runs {counted(tasks, 'task')}, and this pool gives up only empty machines"
         if tasks and (undone := member.machine.undrained) > 0:
-            pause_s = min(UNDRAINED_S_MAX, max(pool.record.idle_s, 1.0) * 2 ** min(undone, 20))
+            pause_s = doubled_s(max(pool.record.idle_s, 1.0), undone, UNDRAINED_S_MAX)
             if (until := member.machine.since + pause_s) > self.census.now:
                 self.changes_at = min(self.changes_at, until)
                 return f"runs {counted(tasks, 'task')}, and its last drain was undone"

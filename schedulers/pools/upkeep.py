@@ -10,6 +10,7 @@ from cluster.pools.new_machines import sample_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import Act, Machine, MachineState
 from journal.model.witness import is_same_history, mark_of, marked_at, without_members
+from journal.util.backoff import doubled_s
 from schedulers.pools.changes import Changes
 from schedulers.pools.members import Census, Member
 
@@ -114,7 +115,7 @@ class Upkeep:
         changes = self._changes
         if changes.status.retry_at is None:
             failures = max(changes.status.failures, 0) + 1
-            pause_s = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2 ** min(failures - 1, 20))
+            pause_s = doubled_s(BACKOFF_FIRST_S, failures - 1, BACKOFF_MAX_S)
             changes.status = replace(changes.status, failures=failures, retry_at=self._now + pause_s)
         self._give_up(member, why)
 

@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable
 
 from cluster.records import DeploymentCircuitBreaker, ThresholdType
+from journal.util.backoff import doubled_s
 
 Deadline = Callable[[float, float], float]
 """``Context.deadline``."""
@@ -72,4 +73,4 @@ def backoff_s(failures: int, desired: int) -> float:
     if failures * 100 <= desired * BACKOFF_FREE_PERCENT:
         return 0.0
     rounds = math.ceil(failures / max(1, desired))
-    return min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(rounds - 1, 30))
+    return doubled_s(BACKOFF_FIRST_S, rounds - 1, BACKOFF_MAX_S)
