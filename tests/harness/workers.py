@@ -12,8 +12,8 @@ import pytest
 
 from synod.local import state
 
-FIXED_PORTS = "tests/released/"
-"""The addresses of a released cluster are part of its data, so one worker runs all of these."""
+FIXED_PORTS = ("tests/released/test_folders.py", "tests/released/test_securing.py")
+"""These open the same recorded cluster, whose addresses are part of its data. So one worker runs both."""
 DURATIONS = Path(__file__).with_name("durations.json")
 """Seconds of the longer files. ``python -m tests.harness.workers build/test*.json`` writes it."""
 DURATION_S_MIN = 30
@@ -59,7 +59,7 @@ def pytest_make_collect_report(collector):
 def _shared_cluster(item):
     """Return the directory whose cluster a test uses: that of a fixture with the scope ``package``."""
     if item.nodeid.startswith(FIXED_PORTS):
-        return FIXED_PORTS
+        return FIXED_PORTS[0]
     fixtures = (definitions[-1] for definitions in item._fixtureinfo.name2fixturedefs.values())
     return next((fixture.baseid for fixture in fixtures if fixture.scope == "package"), None)
 

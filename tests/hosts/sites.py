@@ -8,8 +8,7 @@ import re
 import sys
 
 from synod.machine.plan import PROBE_PORTS
-from tests.hosts.debian.images import copy_source
-from tests.released.conftest import FOURTH
+from tests.hosts.debian.images import RELEASE, copy_source
 from tests.support.waiting import until
 from tests.synod.machine.test_machines import build_installer, machines, manual, tasks
 
@@ -28,7 +27,7 @@ class NewSite:
 
 
 class SiteWithPast(NewSite):
-    """It began with 1.0.0, on machines 5, 1 and 3. Tasks of that time run through all that follows.
+    """It began with the last release, on machines 5, 1 and 3. Its tasks run through all that follows.
 
     The replacement comes last, so that no restart hides it: the processes of machines 1 and 3 have met a
     node that machine 2 never saw. That one starts from a snapshot, in a restored history, under a second CA.
@@ -46,7 +45,7 @@ class SiteWithPast(NewSite):
         m1.ok("synod secret put heirloom -", "hush")
         m1.ok("synod run --family elder -- sleep 86400")
         m1.ok("synod apply --wait -", json.dumps(ELDER))
-        elders = until(lambda: len(running := tasks(m1)) == 4 and running, "the tasks of 1.0.0")
+        elders = until(lambda: len(running := tasks(m1)) == 4 and running, "the release's tasks")
         for step in (self._upgrade, self._rotate_ca, self._restore, self._compact, self._replace_server):
             print(step.__name__, file=sys.stderr)
             assert tasks(m1) == elders
@@ -61,9 +60,8 @@ class SiteWithPast(NewSite):
         assert "no backup exists on another machine" in alarm
 
     def _create_with_release(self):
-        """The archive of 95b224d9 has the packages of 30b723e8, which differs only in tests and docs."""
         source = self.installer.parent / "release"
-        copy_source(source, FOURTH)
+        copy_source(source, RELEASE)
         installer = build_installer(source, source / "dist")
         for host in self.founders:
             host.ok(f"rm -r /opt/synod && {manual('sh ', it=installer)}")

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.released import test_upgrade
-from tests.released.conftest import FIRST, LATEST, SECOND, THIRD
+from tests.released.conftest import latest_source as latest_source
 from tests.released.test_upgrade import Case
 
 pytestmark = [
@@ -11,13 +11,9 @@ pytestmark = [
     pytest.mark.parametrize(
         "case",
         [
-            pytest.param(Case(FIRST, is_bare=True), id="first-by-hand"),
-            pytest.param(Case(SECOND), id="second-by-hand"),
-            pytest.param(Case(THIRD), id="third-by-hand"),
-            pytest.param(Case(THIRD, by_machine=True), id="third-by-machine"),
-            pytest.param(Case(LATEST, transport="grpcio"), id="latest-by-hand-grpcio"),
-            pytest.param(Case(LATEST, by_machine=True), id="latest-by-machine"),
-            pytest.param(Case(LATEST, by_machine=True, transport="grpcio"), id="latest-by-machine-grpcio"),
+            pytest.param(Case(transport="grpcio"), id="by-hand-grpcio"),
+            pytest.param(Case(by_machine=True), id="by-machine"),
+            pytest.param(Case(by_machine=True, transport="grpcio"), id="by-machine-grpcio"),
         ],
     ),
 ]

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import json
-import lzma
-import shutil
 import tarfile
 from functools import cached_property
 from pathlib import Path
@@ -15,12 +13,18 @@ import pytest
 
 from journal import sync
 from synod.cli.values import to_json
-from tests.released.make import unpack
 
 HERE = Path(__file__).parent
-FIRST, SECOND, THIRD, FOURTH, FIFTH = "fb476e4", "45a87bd", "735d3f7d", "95b224d9", "8f899606"
-LATEST = "a095a1e3"
-"""Release 1.1.0. ``FIFTH`` is a little earlier, and has the same formats."""
+VERSIONS = {
+    "fb476e4": "0.1.0",
+    "45a87bd": "0.2.0",
+    "735d3f7d": "0.3.0.dev0",
+    "30b723e8": "1.0.0",
+    "8f899606": "1.1.0.dev",  # it has the formats of 1.1.0
+    "a095a1e3": "1.1.0",
+}
+"""By commit, the oldest first."""
+LATEST = [*VERSIONS][-1]
 READY_S = 60.0
 
 
@@ -39,91 +43,47 @@ def records(found: sync.SyncJournal, at: int | None = None) -> list[dict[str, An
     ]
 
 
-class Released:
-    """One release's fixture."""
+class Recording:
+    """What a release wrote for one of ``recorders/``."""
 
-    def __init__(self, name: str, scratch: Path) -> None:
-        self._files = HERE / name
-        self._scratch = scratch
-
-    @cached_property
-    def promises(self) -> dict[str, Any]:
-        return dict(json.loads((self._files / "promises.json").read_text()))
+    def __init__(self, commit: str, name: str) -> None:
+        self.archive = HERE / commit / f"{name}.tar.xz"
 
     @cached_property
     def said(self) -> dict[str, Any]:
-        """What reads and the ECS API returned for its cluster."""
-        said: dict[str, Any] = json.loads((self._files / "said.json").read_text())
-        return said
+        """What the recorder returned."""
+        return dict(json.loads(self.archive.with_suffix("").with_suffix(".json").read_text()))
 
-    def source(self) -> Path:
-        """Return its packages, to run."""
-        with (self._scratch / "lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            source = self._unpacked("source.tar.xz", self._scratch / "source")
-            if self._files.name in (FIRST, SECOND) and not (source / "missing_calls.py").exists():
-                shutil.copy(HERE / "missing_calls.py", source)
-                for package in ("agent", "synod"):
-                    with (source / package / "__init__.py").open("a") as file:
-                        file.write('__import__("missing_calls")\n')
-            return source
+    def unpack(self, place: Path) -> Path:
+        """Copy its directories and snapshots to ``place``, and return that."""
 
-    def cluster(self, place: Path) -> Path:
-        """Return a copy of its local cluster's folder, below ``place``."""
-        return self._unpacked("cluster.tar.xz", place) / "cluster"
+        def as_own(entry: tarfile.TarInfo, _place: str) -> tarfile.TarInfo:
+            return entry.replace(uid=None, gid=None, uname=None, gname=None)  # with the release's modes
 
-    def snapshot(self) -> Path:
-        """Return its snapshot."""
-        file = self._scratch / "snapshot.synod"
-        file.write_bytes(lzma.decompress((self._files / "snapshot.synod.xz").read_bytes()))
-        return file
-
-    def _unpacked(self, name: str, place: Path) -> Path:
-        if not place.exists() or not any(place.iterdir()):
-            with tarfile.open(self._files / name) as archive:
-                unpack(archive, place)
+        with tarfile.open(self.archive) as archive:
+            archive.extractall(place, filter=as_own)
         return place
 
 
-def shared(name: str, folders: pytest.TempPathFactory) -> Released:
-    """Return a release whose source is unpacked, and so compiled, once for all workers."""
-    own = folders.getbasetemp()
-    scratch = (own.parent if own.name.startswith("popen-gw") else own) / f"release-{name}"
-    scratch.mkdir(exist_ok=True)
-    return Released(name, scratch)
+def recordings(name: str, *in_ci: str) -> list[Any]:
+    """Return a case of ``parametrize`` for each release with such a recording. CI runs those ``in_ci``."""
+    cases = {version: Recording(commit, name) for commit, version in VERSIONS.items()}
+    assert all(cases[version].archive.exists() for version in in_ci)
+    return [
+        pytest.param(recording, id=version, marks=() if version in in_ci else pytest.mark.long)
+        for version, recording in cases.items()
+        if recording.archive.exists()
+    ]
 
 
 @pytest.fixture(scope="session")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Released:
-    """Return what the first release left."""
-    return shared(FIRST, tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
-def second(tmp_path_factory: pytest.TempPathFactory) -> Released:
-    """Return the source and the promises of the second release."""
-    return shared(SECOND, tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
-def third(tmp_path_factory: pytest.TempPathFactory) -> Released:
-    """Return what the third release left."""
-    return shared(THIRD, tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
-def fourth(tmp_path_factory: pytest.TempPathFactory) -> Released:
-    """Return the source and the promises of 1.0.0."""
-    return shared(FOURTH, tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
-def fifth(tmp_path_factory: pytest.TempPathFactory) -> Released:
-    """Return the data of 1.1.0."""
-    return shared(FIFTH, tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
-def latest(tmp_path_factory: pytest.TempPathFactory) -> Released:
-    """Return the source and the promises of 1.1.0."""
-    return shared(LATEST, tmp_path_factory)
+def latest_source(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The latest release's packages. They are unpacked, and so compiled, once for all workers."""
+    own = tmp_path_factory.getbasetemp()
+    source = (own.parent if own.name.startswith("popen-gw") else own) / f"release-{LATEST}"
+    with source.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not source.exists():
+            with tarfile.open(HERE / LATEST / "source.tar.xz") as archive:
+                archive.extractall(source)
+    return source.resolve()

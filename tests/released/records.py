@@ -34,8 +34,8 @@ def facts(record: type[Record]) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    for package in ("cluster", "schedulers", "agent", "balancer", "api"):
+    for package in ("cluster", "schedulers", "agent", "balancer", "api", "synod"):
         for file in Path(package).rglob("*.py"):
             if re.search(rb"\nclass \w+\(.*Record\)", file.read_bytes()):
                 importlib.import_module(".".join(file.with_suffix("").parts))
-    print(*facts(Record), sep="\n")
+    print(*sorted(set(facts(Record))), sep="\n")

@@ -1,4 +1,4 @@
-"""The journal with a past that 1.1.0 wrote (``aged.py``) opens whole, and goes on."""
+"""The journal with a past that a release wrote (``recorders/aged.py``) opens whole, and goes on."""
 
 from contextlib import closing
 
@@ -18,18 +18,20 @@ from journal.storage.leveldb import LevelDBStorage
 from journal.storage.log import LogStore
 from synod.local import LocalCluster
 from synod.local.state import free_ports
-from tests.released.aged import LEASES
-from tests.released.conftest import READY_S
-from tests.released.test_workloads import move
+from tests.released.conftest import READY_S, recordings
+from tests.released.opening import move
+from tests.released.recorders.aged import LEASES
 from tests.support.journal.etcd import Client
 from tests.synod.cli.conftest import FAST, synod_process
 from tests.synod.cli.conftest import synod as synod
 
+pytestmark = pytest.mark.parametrize("recording", recordings("aged", "1.1.0.dev"))
+
 
 @pytest.mark.slow
-def test_its_records_leases_and_lock_go_on(fifth, synod, tmp_path):
-    cluster, endpoint = LocalCluster.load(fifth.cluster(tmp_path)), f"127.0.0.1:{free_ports(1)[0]}"
-    said = fifth.said
+def test_its_records_leases_and_lock_go_on(recording, synod, tmp_path):
+    cluster = LocalCluster.load(recording.unpack(tmp_path) / "cluster")
+    said, endpoint = recording.said, f"127.0.0.1:{free_ports(1)[0]}"
     with synod_process(*move(synod, cluster.node_folder(1), cluster.cluster_id, endpoint), *FAST) as node:
         try:
             assert synod("status", "--wait", str(READY_S), "--endpoints", endpoint).code == 0
@@ -47,9 +49,9 @@ def test_its_records_leases_and_lock_go_on(fifth, synod, tmp_path):
             node.kill()
 
 
-def test_its_summary_gives_the_commits_and_old_versions_of_its_log(fifth, tmp_path):
-    (first, last), limits = fifth.said["lone"], Limits()
-    folder = LocalCluster.load(fifth.cluster(tmp_path)).node_folder(1)
+def test_its_summary_gives_the_commits_and_old_versions_of_its_log(recording, tmp_path):
+    (first, last), limits = recording.said["lone"], Limits()
+    folder = recording.unpack(tmp_path) / "cluster/node-1"
     with closing(LevelDBStorage(folder, create=False)) as storage:
         space = Space.load(storage, log_reach_bytes=limits.log_reach_bytes)
         hub = TailHub(space, LogStore(storage, limits), limits)
@@ -62,14 +64,15 @@ def test_its_summary_gives_the_commits_and_old_versions_of_its_log(fifth, tmp_pa
         assert overwritten.items() <= space.versions.superseded_between(first, last, 1 << 20).items()
 
 
-def test_its_directory_and_its_snapshot_are_whole(fifth, synod, tmp_path):
-    cluster, file = LocalCluster.load(fifth.cluster(tmp_path / "release")), fifth.snapshot()
+def test_its_directory_and_its_snapshot_are_whole(recording, synod, tmp_path):
+    data = recording.unpack(tmp_path / "release")
+    file = data / "snapshot.synod"
     restored = synod("snapshot", "restore", str(file), "--dir", str(tmp_path / "new"), "--json").json
-    for path in (file, cluster.node_folder(1), *restored["folders"].values()):
+    for path in (file, data / "cluster/node-1", *restored["folders"].values()):
         assert synod("verify", str(path)).code == 0, path
 
 
-def test_its_application_has_the_same_keys_and_leases(fifth):
-    shop = parse_identity(fifth.said["identity"])
+def test_its_application_has_the_same_keys_and_leases(recording):
+    shop = parse_identity(recording.said["identity"])
     assert shop.grant == Grant((b"shop/", b"\xff&"), is_read_only=True)
-    assert shop.leases.start == int(fifth.said["first lease"])
+    assert shop.leases.start == int(recording.said["first lease"])

@@ -1,4 +1,4 @@
-"""What a release wrote opens whole in this version, and its nodes and ours are one cluster."""
+"""The three nodes and two agents that a release left (``recorders/nodes.py``) open whole."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from journal import sync
 from journal.errors import RevisionCompacted
 from synod.local import LocalCluster
 from synod.local.api import wait_api
-from tests.released.conftest import READY_S, Released, records
+from tests.released.conftest import READY_S, Recording, recordings, records
 from tests.support.waiting import until
 from tests.synod.cli.conftest import (
     Synod,  # a fixture
@@ -31,10 +31,15 @@ print("all have run")
 """
 
 
+@pytest.fixture(scope="module", params=recordings("nodes", "0.1.0"))
+def recording(request: pytest.FixtureRequest) -> Recording:
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def moved_in(released: Released, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+def moved_in(recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """The release's cluster, run by today's nodes."""
-    folder = released.cluster(tmp_path_factory.mktemp("moved-in"))
+    folder = recording.unpack(tmp_path_factory.mktemp("moved-in")) / "cluster"
     plan = json.loads((folder / "cluster.json").read_text())
     plan["api_args"] = ["--keep-tokens-hours", "87600"]  # the release's token is older than a day
     (folder / "cluster.json").write_text(json.dumps(plan))
@@ -64,9 +69,9 @@ def ecs(moved_in: LocalCluster) -> Any:
 
 
 def test_every_record_and_its_past_are_as_the_release_left_them(
-    moved_in: LocalCluster, released: Released
+    moved_in: LocalCluster, recording: Recording
 ) -> None:
-    said = released.said
+    said = recording.said
     with sync.connect(moved_in.endpoints) as journal:
         assert records(journal, said["scan"]["revision"]) == said["scan"]["records"]
         for at, past in said["past"].items():
@@ -76,8 +81,8 @@ def test_every_record_and_its_past_are_as_the_release_left_them(
 
 
 @pytest.mark.slow
-def test_services_and_tokens_of_the_release_go_on(ecs: Any, released: Released) -> None:
-    said = released.said["ecs"]
+def test_services_and_tokens_of_the_release_go_on(ecs: Any, recording: Recording) -> None:
+    said = recording.said["ecs"]
 
     def has_room() -> bool:
         """Stop the tasks of the release's queued run: each would keep the service waiting for a minute."""
@@ -97,9 +102,9 @@ def test_services_and_tokens_of_the_release_go_on(ecs: Any, released: Released) 
 
 
 @pytest.mark.slow
-def test_programs_of_the_release_run_as_they_are(moved_in: LocalCluster, released: Released) -> None:
-    examples = sorted((released.source() / "scripts" / "examples").glob("*.py"))
-    assert len(examples) == 8
+def test_the_latest_releases_examples_run_as_they_are(moved_in: LocalCluster, latest_source: Path) -> None:
+    examples = sorted((latest_source / "scripts/examples").glob("*.py"))
+    assert len(examples) >= 8
     words = [sys.executable, "-W", "error", "-c", RUN_EACH, ",".join(moved_in.endpoints)]
     done = subprocess.run(words, input="\n".join(map(str, examples)), capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "") and done.stdout.endswith("all have run\n")
@@ -107,10 +112,10 @@ def test_programs_of_the_release_run_as_they_are(moved_in: LocalCluster, release
 
 def test_a_snapshot_of_the_release_is_whole_and_restored(
     synod: Synod,  # noqa: F811
-    released: Released,
+    recording: Recording,
     tmp_path: Path,
 ) -> None:
-    file = released.snapshot()
+    file = recording.unpack(tmp_path / "release") / "snapshot.synod"
     assert synod("verify", str(file)).code == 0
     restored = synod("snapshot", "restore", str(file), "--dir", str(tmp_path / "new"), "--json").json
     folders = restored["folders"].values()

@@ -1,9 +1,10 @@
-"""The index of live keys and the log's summaries are built for a release's directory, despite kills."""
+"""The index of live keys and the log's summaries are built for a directory of 1.0.0, despite kills."""
 
 from __future__ import annotations
 
 import os
 import random
+import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -17,7 +18,6 @@ import trio
 from journal.connection import LOCAL
 from journal.limits import Limits
 from journal.node.fold.summaries import Summaries
-from journal.node.fold.summarizer import RUN_SLOTS_MAX
 from journal.offers import Delete, Offer, Put
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.snapshots.verify import verify
@@ -25,12 +25,14 @@ from journal.space import Space
 from journal.space.spans import read_spans
 from journal.storage.leveldb import LevelDBStorage
 from journal.sync import SyncJournal, connect
-from tests.released.conftest import Released
+from tests.released.conftest import Recording
+from tests.released.opening import move
+from tests.released.recorders.unindexed import CLUSTER, DELETED, KEYS, LONE_PUTS
 from tests.support.small_disk import small_disk, use_up
 from tests.support.waiting import until
 from tests.synod.chaos.test_full_disk import PATIENT, Nodes
+from tests.synod.cli.conftest import synod_alone
 
-KEYS = 20_000
 PAUSED = "the build is paused"
 PAUSING_NODE = f"""
 import os, runpy, sys
@@ -51,17 +53,22 @@ setattr(globals()[owner], method, step_or_pause)
 runpy.run_module("synod", run_name="__main__")
 """
 """A node that takes only so many background steps, so that a kill lands within the build at any speed."""
-RELEASED_NODE = (
-    "import runpy, sys; sys.path[0] = sys.argv.pop(1); runpy.run_module('synod', run_name='__main__')"
-)
+RECORDING = Recording("30b723e8", "unindexed")
+
+
+def place_directory(name: str, nodes: Nodes) -> None:
+    """Make a recorded directory that of the node."""
+    folder, endpoint = nodes.folder / "node-1", nodes.endpoints[1]
+    shutil.copytree(RECORDING.unpack(nodes.folder / "release") / name, folder, dirs_exist_ok=True)
+    move(synod_alone, folder, CLUSTER, endpoint)
 
 
 @contextmanager
-def running(nodes: Nodes, *program: str, create: bool = False) -> Iterator[SyncJournal]:
+def running(nodes: Nodes, *program: str) -> Iterator[SyncJournal]:
     """Run the node with an empty log file, and kill it afterwards."""
     (nodes.folder / "log-1").unlink(missing_ok=True)
     nodes.program = list(program)
-    nodes.start(1, create=create)
+    nodes.start(1)
     try:
         with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
             yield journal
@@ -92,26 +99,22 @@ def unindexed_from(folder: Path) -> bytes | None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_full", [False, pytest.param(True, marks=pytest.mark.system)])
-def test_build_of_the_index_survives_kills(fourth: Released, tmp_path: Path, is_full: bool) -> None:
+def test_build_of_the_index_survives_kills(tmp_path: Path, is_full: bool) -> None:
     rng, folder, nodes = random.Random(71), tmp_path / "node-1", Nodes(tmp_path, 24, count=1)
-    keys = [b"k%05d" % number for number in range(KEYS)]
-    model: dict[bytes, bytes] = {}
-    past: dict[int, dict[bytes, bytes]] = {}
+    model = {key: key for key in sorted({*KEYS} - {*DELETED})}
+    past = {RECORDING.said["put at"]: {key: key for key in KEYS}, RECORDING.said["deleted at"]: dict(model)}
     with ExitStack() as stack:
         if is_full:
             assert os.geteuid() == 0, "this test mounts a file system: run it as root"
             stack.enter_context(small_disk(folder, 128))
-        with running(nodes, "-c", RELEASED_NODE, str(fourth.source()), create=True) as journal:
-            for puts, deletes in ((keys, []), ([], rng.sample(keys, KEYS * 9 // 10))):
-                revision = commit(journal, model, puts, deletes)
-                past[revision] = dict(model)
+        place_directory("keys", nodes)
         if is_full:
             use_up(folder)
         reached = b""
         for steps in (1, 5, 2, 4):
             with running(nodes, "-c", PAUSING_NODE, "Space.index_step", str(steps)) as journal:
                 until(lambda: PAUSED in nodes.log(1))
-                puts = [] if is_full else rng.sample(sorted(set(keys) - set(model)), 20)
+                puts = [] if is_full else rng.sample(sorted(set(KEYS) - set(model)), 20)
                 revision = commit(journal, model, puts, rng.sample(sorted(model), 20))
                 past[revision] = dict(model)
                 assert {at: scanned(journal, at) for at in past} == past
@@ -138,21 +141,16 @@ def summarized_up_to(folder: Path) -> int:
 
 
 @pytest.mark.long
-def test_build_of_the_summaries_survives_kills_and_a_rollback(fourth: Released, tmp_path: Path) -> None:
+def test_build_of_the_summaries_survives_kills(tmp_path: Path) -> None:
     folder, nodes = tmp_path / "node-1", Nodes(tmp_path, 24, count=1)
-    released = "-c", RELEASED_NODE, str(fourth.source())
     own: dict[int, bytes] = {}
     latest: dict[bytes, tuple[int, int]] = {}
     origins: list[tuple[int, int]] = []  # the create revision and the version of each of those puts
-
-    def write(journal: SyncJournal, runs: int) -> None:
-        for number in range(runs * RUN_SLOTS_MAX):
-            key, value = b"etcd/k%02d" % (number % 50), b"%d" % len(own)
-            revision = journal.offer(Offer((Put(key, value),)))
-            if key.startswith(b"etcd/k1"):
-                created, version = latest.get(key, (revision, 0))
-                own[revision], latest[key] = value, (created, version + 1)
-                origins.append(latest[key])
+    for revision, put in enumerate(LONE_PUTS, RECORDING.said["first lone put at"]):
+        if put.key.startswith(b"etcd/k1"):
+            created, version = latest.get(put.key, (revision, 0))
+            own[revision], latest[put.key] = put.value, (created, version + 1)
+            origins.append(latest[put.key])
 
     def check(journal: SyncJournal) -> None:
         received: dict[int, bytes | None] = {}
@@ -171,8 +169,7 @@ def test_build_of_the_summaries_survives_kills_and_a_rollback(fourth: Released, 
             events = islice((event.kv for response in responses for event in response.events), len(own))
             assert [(kv.create_revision, kv.version) for kv in events] == origins
 
-    with running(nodes, *released, create=True) as journal:
-        write(journal, 12)
+    place_directory("offers", nodes)
     reached = 0
     for steps in (20, 15, 30):
         with running(nodes, "-c", PAUSING_NODE, "Summarizer.step", str(steps)) as journal:
@@ -182,10 +179,8 @@ def test_build_of_the_summaries_survives_kills_and_a_rollback(fourth: Released, 
         assert "summaries.building" in nodes.log(1) and "summaries.built" not in nodes.log(1)
         before, reached = reached, summarized_up_to(folder)
         assert reached > before, "the build continues where it was"
-    with running(nodes, *released) as journal:
-        write(journal, 2)
     with running(nodes, "-m", "synod") as journal:
         until(lambda: "summaries.built" in nodes.log(1))
         journal.offer(Offer((Put(b"synced", b""),)))
         check(journal)
-    assert summarized_up_to(folder) == 14 * RUN_SLOTS_MAX and not trio.run(verify, folder).findings
+    assert summarized_up_to(folder) == len(LONE_PUTS) and not trio.run(verify, folder).findings

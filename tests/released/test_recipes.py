@@ -11,7 +11,7 @@ from journal.offers import LeaseRevoke, Offer
 from synod.local import LocalCluster
 from tests.released.conftest import READY_S
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 RELEASED = """
 import sys
@@ -27,16 +27,16 @@ with sync.connect(sys.argv[1]) as journal, ExitStack() as held:
 """
 
 
-def test_they_exclude_each_other_and_take_each_others_items(third, tmp_path):
+def test_they_exclude_each_other_and_take_each_others_items(latest_source, tmp_path):
     cluster = LocalCluster.create(tmp_path / "c", nodes=1)
     cluster.start()
     command = [sys.executable, "-c", RELEASED, ",".join(cluster.endpoints)]
-    environment = {**os.environ, "PYTHONPATH": str(third.source())}
+    environment = {**os.environ, "PYTHONPATH": str(latest_source)}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
     try:
         cluster.wait_ready(READY_S)
         with (
-            subprocess.Popen(command, cwd=third.source(), env=environment, **pipes) as program,
+            subprocess.Popen(command, cwd=latest_source, env=environment, **pipes) as program,
             sync.connect(cluster.endpoints) as journal,
         ):
 
@@ -44,7 +44,7 @@ def test_they_exclude_each_other_and_take_each_others_items(third, tmp_path):
                 print(expression, file=program.stdin)
                 return program.stdout.readline().strip()
 
-            assert released("recipes.__file__").startswith(str(third.source()))
+            assert released("recipes.__file__").startswith(str(latest_source))
             for recipe in ("lock(journal, b'a/line/b'", "semaphore(journal, b'pool', 1"):
                 assert "Held" in released(f"held.enter_context(recipes.{recipe}))")
                 with pytest.raises(recipes.NotInTime), eval(f"recipes.{recipe}, timeout_s=0.2)"):

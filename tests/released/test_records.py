@@ -2,22 +2,19 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from tests.harness.sets import in_ci
-from tests.released.conftest import HERE
-
-
-def stored_form(source: Path) -> set[str]:
-    command = [sys.executable, "-c", (HERE / "records.py").read_text()]
-    return set(subprocess.check_output(command, cwd=source, text=True).splitlines())
+from tests.released.conftest import HERE, VERSIONS
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", in_ci(1, ["latest", "fourth", "third"]))
-def test_every_field_and_enum_value_keeps_its_stored_name(release, request):
-    released = stored_form(request.getfixturevalue(release).source())
-    assert {"Step.retryDelayS", "Share.priorityMax may be absent"} <= released
-    assert sorted(released - stored_form(HERE.parents[1])) == []
+def test_every_field_and_enum_value_keeps_its_stored_name():
+    command = [sys.executable, "-m", "tests.released.records"]
+    today = set(subprocess.check_output(command, cwd=HERE.parents[1], text=True).splitlines())
+    files = {VERSIONS[file.parent.name]: file for file in HERE.glob("*/records.txt")}
+    assert files.keys() >= {"0.2.0", "0.3.0.dev0", "1.0.0", "1.1.0"}
+    for version, file in files.items():
+        released = set(file.read_text().splitlines())
+        assert {"Task.taskDefinition", "Service.loadBalancers may be absent"} <= released
+        assert sorted(released - today) == [], version

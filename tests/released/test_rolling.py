@@ -1,20 +1,20 @@
-"""Nodes of a release and of this version are one cluster, so that one is exchanged after the other."""
+"""Nodes of the latest release and of this version are one cluster, so they are replaced one at a time."""
 
 from __future__ import annotations
 
-import socket
-from pathlib import Path
-
-import boto3
 import pytest
-from botocore.exceptions import ClientError
 
 from journal import sync
+from journal.client import at_least
+from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
+from journal.rpc.pb import etcd_pb2 as pb
 from journal.types import NodeId
-from synod.local.api import wait_api
+from journal.util.endpoints import host_port
+from synod.local.state import HTTP_PORT_ABOVE
 from tests.harness.sets import in_ci
-from tests.released.conftest import READY_S, Released, records
-from tests.support.api.unenforced import accept_in
+from tests.released.conftest import READY_S
+from tests.support.journal.etcd import Client
+from tests.support.metrics import families, fetch, value
 from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 
@@ -37,14 +37,16 @@ def exchange_nodes(cluster, journal):
     assert (record.version, record.value.removesuffix(padding)) == (written, b"9")
 
 
-@pytest.mark.parametrize(
-    ("release", "tls", "transport"),
-    in_ci(2, [(release, *settings) for release in ("latest", "fourth") for settings in SETTINGS]),
-)
-def test_a_releases_nodes_are_replaced_one_after_the_other(release, tls, transport, tmp_path, request):
+def first_slot(cluster, node):
+    host, port = host_port(cluster.endpoint(node))
+    return value(families(fetch(f"{host}:{port + HTTP_PORT_ABOVE}", "/metrics")[1]), "synod_log_first_slot")
+
+
+@pytest.mark.parametrize(("tls", "transport"), in_ci(2, SETTINGS))
+def test_a_releases_nodes_are_replaced_one_after_the_other(tls, transport, latest_source, tmp_path):
     cluster = Mixed.create(tmp_path / "mixed", nodes=3, tls=tls)
     cluster.set_transport(transport)
-    cluster.source = request.getfixturevalue(release).source()
+    cluster.source = latest_source
     cluster.old = {f"node-{node}" for node in cluster.nodes}
     try:
         cluster.start_node(1)
@@ -58,43 +60,27 @@ def test_a_releases_nodes_are_replaced_one_after_the_other(release, tls, transpo
 
 
 @pytest.mark.long
-def test_nodes_are_exchanged_one_after_the_other(released: Released, tmp_path: Path) -> None:
-    """The cluster of the release takes offers all the time; each kind of node leads the other one."""
-    cluster = Mixed.load(released.cluster(tmp_path / "mixed"))
-    assert isinstance(cluster, Mixed)
-    cluster.source, cluster.old = released.source(), {f"node-{node}" for node in cluster.nodes}
+@pytest.mark.parametrize("old", [{"node-1", "node-2"}, {"node-3"}], ids=["from-old", "to-old"])
+def test_a_node_that_is_behind_gets_a_snapshot_from_the_other_version(old, latest_source, tmp_path):
+    cluster = Mixed.create(tmp_path / "mixed", nodes=3, node_args=("--log-slots-retained", "1"))
+    cluster.source, cluster.old = latest_source, old
+    largest = bytes(REQUEST_BYTES_MAX - 7)
     try:
-        cluster.start(agents=False)
+        cluster.start()
         cluster.wait_ready(READY_S)
-        with sync.connect(cluster.endpoints) as journal:
-            exchange_nodes(cluster, journal)
-            assert records(journal, released.said["scan"]["revision"]) == released.said["scan"]["records"]
-    finally:
-        cluster.kill_all()
-
-
-def test_an_old_leaders_refusal_says_to_finish_the_upgrade(second: Released, tmp_path: Path) -> None:
-    cluster = Mixed.create(tmp_path / "mixed", nodes=1, tls="local")
-    cluster.source, cluster.old = second.source(), {"node-1"}
-    try:
-        cluster.start(agents=False)
-        cluster.wait_ready(READY_S)
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            port = probe.getsockname()[1]
-        url = f"http://{cluster.start_api(port)}"
-        wait_api(cluster, READY_S)
-        accept_in(cluster, "vpc-isolation")
-        session = boto3.Session("any", "any", region_name="us-east-1")
-        ec2, logs = (session.client(name, endpoint_url=url) for name in ("ec2", "logs"))
-        logs.create_log_group(logGroupName="g")
-        for write in (
-            lambda: ec2.create_vpc(CidrBlock="10.9.0.0/16"),
-            lambda: logs.create_log_stream(logGroupName="g", logStreamName="s"),
-        ):
-            with pytest.raises(ClientError, match="finish upgrading the nodes") as refused:
-                write()
-            assert refused.value.response["ResponseMetadata"]["HTTPStatusCode"] == 400
-        ec2.close()
-        logs.close()
+        with sync.connect(cluster.endpoints) as journal, Client(cluster.endpoints[0]) as etcd:
+            journal.transfer_leadership(NodeId(1))
+            cluster.kill_node(3)
+            behind = max(view.said.applied for view in cluster.status() if view.said)
+            lease = etcd(pb.LeaseGrantRequest(TTL=600)).ID
+            etcd.put(b"a", largest)
+            revision = [etcd.put(b"b", lease=lease) for _ in range(5)][-1]
+            journal.compact(revision)
+            until(lambda: all(first_slot(cluster, node) > behind + 2 for node in (1, 2)))
+            cluster.start_node(3)
+            cluster.wait_ready(READY_S)
+        assert "snapshot.fetching" in cluster.log("node-3").read_text()
+        with sync.connect([cluster.endpoint(3)]) as late:
+            assert late.get(b"etcd/a", consistency=at_least(revision)).value == largest
     finally:
         cluster.kill_all()

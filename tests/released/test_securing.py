@@ -13,16 +13,15 @@ from journal import sync
 from synod.local import LocalCluster
 from synod.local.commands import overridden
 from tests.journal.security.load import Load
-from tests.released.conftest import READY_S, Released, records
+from tests.released.conftest import READY_S, Recording, recordings, records
 from tests.support.members import synod
-from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("recording", recordings("nodes", "0.1.0"))]
 
 
-class Restarted(Mixed):
+class Restarted(LocalCluster):
     """Its nodes are started as an operator says, once that has said anything."""
 
     told: dict[str, list[str]]
@@ -32,15 +31,13 @@ class Restarted(Mixed):
 
     def restart(self, node: int, words: list[str]) -> None:
         self.kill_node(node, signal.SIGTERM)
-        self.old.discard(f"node-{node}")
         self.told[f"node-{node}"] = overridden(words, ["--dir", str(self.node_folder(node))])
         self.start_node(node)
 
 
-def test_plain_nodes_come_to_require_tls_one_by_one_under_load(released: Released, tmp_path: Path) -> None:
-    cluster = Restarted.load(released.cluster(tmp_path / "mixed"))
-    cluster.source, cluster.told = released.source(), {}
-    cluster.old = {f"node-{node}" for node in cluster.nodes} | {"agent-1"}
+def test_plain_nodes_come_to_require_tls_one_by_one_under_load(recording: Recording, tmp_path: Path) -> None:
+    cluster = Restarted.load(recording.unpack(tmp_path) / "cluster")
+    cluster.told = {}
     members = ",".join(f"{node}={cluster.endpoint(node)}" for node in cluster.nodes)
     at = ("--endpoints", ",".join(cluster.endpoints))
     try:
@@ -54,7 +51,7 @@ def test_plain_nodes_come_to_require_tls_one_by_one_under_load(released: Release
             "--introspection",
             "off",
         ]
-        cluster.told["agent-1"] += ["--cpu", "4096", "--memory", "8192"]
+        cluster.told["agent-1"] += ["--cpu", "4096", "--memory", "8192", "--no-confine"]
         cluster.start_agent(1)
         cluster.wait_agents(READY_S)
         instance = cluster.instance_of(1)
@@ -77,7 +74,6 @@ def test_plain_nodes_come_to_require_tls_one_by_one_under_load(released: Release
         operator, tasks = (*at, "--identity", told["operator"]), cluster.tasks()
         token = synod_alone("token", "create", "agent", *operator, "--json").json["token"]
         cluster.kill_agent(1, signal.SIGTERM)
-        cluster.old.clear()
         cluster.told["agent-1"] += ["--join-token", token]
         cluster.start_agent(1)
         with Load(b"named/", cluster.endpoints, identity=told["operator"]) as named:
@@ -98,14 +94,16 @@ def test_plain_nodes_come_to_require_tls_one_by_one_under_load(released: Release
         with sync.connect(cluster.endpoints, identity=told["operator"]) as journal:
             plain.check(journal)
             named.check(journal)
-            assert records(journal, released.said["scan"]["revision"]) == released.said["scan"]["records"]
+            assert records(journal, recording.said["scan"]["revision"]) == recording.said["scan"]["records"]
     finally:
         cluster.kill_all()
         cluster.stop()  # its tasks
 
 
-def test_up_gives_an_old_folder_identities_and_its_programs_go_on(released: Released, tmp_path: Path) -> None:
-    cluster = LocalCluster.load(released.cluster(tmp_path / "old"))
+def test_up_gives_an_old_folder_identities_and_its_programs_go_on(
+    recording: Recording, tmp_path: Path
+) -> None:
+    cluster = LocalCluster.load(recording.unpack(tmp_path) / "cluster")
     instances = [cluster.instance_of(agent) for agent in cluster.agents]
     try:
         up = synod("up", "--detach", "--dir", str(cluster.folder), "--timeout", "90", "--json")
@@ -113,6 +111,6 @@ def test_up_gives_an_old_folder_identities_and_its_programs_go_on(released: Rele
         assert {node["tls"] for node in up.json["nodes"]} == {"local"}
         assert instances and instances == [cluster.instance_of(agent) for agent in cluster.agents]
         with sync.connect(cluster.endpoints) as plain:
-            assert records(plain, released.said["scan"]["revision"]) == released.said["scan"]["records"]
+            assert records(plain, recording.said["scan"]["revision"]) == recording.said["scan"]["records"]
     finally:
         cluster.stop()

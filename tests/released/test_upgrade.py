@@ -1,8 +1,8 @@
-"""A release's cluster is upgraded under load, one process after the other.
+"""The latest release's cluster is upgraded under load, one process after the other.
 
 The release's own commands create the cluster and everything in it. Each process then gets SIGTERM and is
-started again from today's source, as docs/guides/upgrading.md describes. This file starts from the latest
-release. ``tests/hosts/test_upgrades.py`` runs the same test in other ways, and from the other releases.
+started again from today's source, as docs/guides/upgrading.md describes.
+``tests/hosts/test_upgrades.py`` runs the same test in other ways.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, nullcontext
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -41,8 +41,8 @@ from synod.local.state import free_ports
 from synod.machine import turns
 from synod.machine.plan import ROLES
 from tests.journal.security.load import Load
-from tests.released.conftest import HERE, LATEST, READY_S, shared
-from tests.released.make import Release
+from tests.released.conftest import HERE, READY_S
+from tests.released.release import Release
 from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
@@ -57,9 +57,6 @@ OUTLASTING_TTL_MS = 20_000
 
 @dataclass(frozen=True)
 class Case:
-    release: str
-    is_bare: bool = False
-    """The release has no TLS, users, secrets, queues, schedules or balancers."""
     by_machine: bool = False
     """Three servers that are also workers. Otherwise the cluster is upgraded by hand."""
     transport: str = "builtin"
@@ -67,7 +64,7 @@ class Case:
 
 @pytest.fixture
 def case() -> Case:
-    return Case(LATEST)
+    return Case()
 
 
 class Site(Mixed):
@@ -117,18 +114,17 @@ class Site(Mixed):
 
 
 class Tenant:
-    """A user, and what it keeps in the cluster: a service, and with an access key a secret and a queue."""
+    """A user, and what it keeps in the cluster: a service, a secret and a queue."""
 
     def __init__(
-        self, cluster: LocalCluster, api_ports: Sequence[int], key: dict[str, str] | None, stack: ExitStack
+        self, cluster: LocalCluster, api_ports: Sequence[int], key: dict[str, str], stack: ExitStack
     ) -> None:
-        credentials = (key["access_key_id"], key["secret_access_key"]) if key else ("any", "any")
-        session = boto3.Session(*credentials, region_name="us-east-1")
+        session = boto3.Session(key["access_key_id"], key["secret_access_key"], region_name="us-east-1")
         # An API is down while it restarts. The SDK's own retries bridge that, and nothing else does.
         config = Config(retries={"mode": "standard", "max_attempts": 12}, proxies={})
 
         def client(service: str, port: int) -> Any:
-            url, trusted = f"{cluster.scheme}://127.0.0.1:{port}", str(cluster.trusted) if key else None
+            url, trusted = f"{cluster.scheme}://127.0.0.1:{port}", str(cluster.trusted)
             made = session.client(service, config=config, endpoint_url=url, verify=trusted)
             return stack.enter_context(closing(made))
 
@@ -136,12 +132,10 @@ class Tenant:
         self._agent_count = len(cluster.agents)
         self.ecs = self._ecs_of_each_api[0]
         self.sent: set[str] = set()
-        word = {"environment": [{"name": "WORD", "value": SECRET}]}
-        if key:
-            self.sqs, self.secrets = client("sqs", api_ports[0]), client("secretsmanager", api_ports[-1])
-            secret = self.secrets.create_secret(Name="default/word", SecretString=SECRET)["ARN"]
-            self.queue = self.sqs.create_queue(QueueName="default-work")["QueueUrl"]
-            word = {"secrets": [{"name": "WORD", "valueFrom": secret}]}
+        self.sqs, self.secrets = client("sqs", api_ports[0]), client("secretsmanager", api_ports[-1])
+        secret = self.secrets.create_secret(Name="default/word", SecretString=SECRET)["ARN"]
+        self.queue = self.sqs.create_queue(QueueName="default-work")["QueueUrl"]
+        word = {"secrets": [{"name": "WORD", "valueFrom": secret}]}
         for family, script, ports in (
             ("web", f'exec {shlex.join(traffic.web_command("web"))} "$WORD"', [{"containerPort": 80}]),
             ("job", f'test "$WORD" = {SECRET}', []),
@@ -162,10 +156,6 @@ class Tenant:
 
     def web_tasks(self) -> set[str]:
         return set(self.ecs.list_tasks(serviceName="web")["taskArns"])
-
-    def web_ports(self) -> list[int]:
-        tasks = self.ecs.describe_tasks(tasks=sorted(self.web_tasks()))["tasks"]
-        return [task["containers"][0]["networkBindings"][0]["hostPort"] for task in tasks]
 
     def run_a_job_on_every_agent(self) -> None:
         instances = self.ecs.list_container_instances()["containerInstanceArns"]
@@ -213,7 +203,7 @@ def start_site(case: Case, old: Release, stack: ExitStack) -> tuple[Site, Tenant
     """Return the release's cluster, its user, and where that one's service answers."""
     base, _, _, _, web_port, *api_ports = free_ports(8 if case.by_machine else 6)
     options = ["--base-port", str(base), "--api-port", str(api_ports[0])]
-    options += [] if case.is_bare else ["--tls", "require", "--balancer", "--healthy-after", "1"]
+    options += ["--tls", "require", "--balancer", "--healthy-after", "1"]
     options += ["--agents", "3", "--schedulers", "3"] if case.by_machine else []
     stack.callback(synod_alone, "down", "--dir", str(old.folder))
     old("up", "--detach", "--timeout", "120", *options)
@@ -222,13 +212,11 @@ def start_site(case: Case, old: Release, stack: ExitStack) -> tuple[Site, Tenant
     site.source, site.old = old.source, set(site.running())
     for machine, port in enumerate(api_ports[1:], 2):
         site.add_old_api(machine, port)
-    key = None if case.is_bare else json.loads(old("user", "create", "ci", "--admin", "--json"))
+    key = json.loads(old("user", "create", "ci", "--admin", "--json"))
     tenant = Tenant(site, api_ports, key, stack)
-    if not case.is_bare:
-        old("expose", "web", "--port", str(web_port), "--wait")
+    old("expose", "web", "--port", str(web_port), "--wait")
     until(lambda: tenant.is_steady(len(site.agents)))
-    web_ports = tenant.web_ports() if case.is_bare else [web_port]
-    routes = [traffic.Route("127.0.0.1", port, "web") for port in web_ports]
+    routes = [traffic.Route("127.0.0.1", web_port, "web")]
     traffic.wait_served(routes)
     return site, tenant, routes
 
@@ -243,8 +231,8 @@ def by_hand(site: Site) -> Generator[str]:
 def by_machine(site: Site, journal: sync.SyncJournal, old: Release) -> Generator[str]:
     """As ``by_hand``. Between two machines, each version leads and schedules.
 
-    Agents keep to followers. So after the first machine, a new leader leaves its agent only old nodes, which
-    lack LeaseRenew and quiet tails. After the second, an old leader has only new followers.
+    Agents keep to followers. So after the first machine, a new leader leaves its agent only old nodes.
+    After the second, an old leader has only new followers.
     """
     for machine in site.nodes:
         with turns.upgrading(journal, f"server-{machine}"):
@@ -293,8 +281,7 @@ def ticking(old: Release, ticks: Path) -> Iterator[Callable[[], list[int]]]:
     def runs() -> list[int]:
         return [int(line) for line in ticks.read_text().split()] if ticks.exists() else []
 
-    tick = ("--dir", str(old.folder), "--", "sh", "-c", f"date +%s >> {ticks}")
-    old.python("-m", "synod", "cron", "add", "* * * * *", "--name", "tick", *tick)
+    old("cron", "add", "* * * * *", "--name", "tick", "--", "sh", "-c", f"date +%s >> {ticks}")
     yield runs
     minutes = [run // 60 for run in runs()]
     assert minutes == list(range(minutes[0], minutes[-1] + 1)), "each minute has one run"
@@ -313,7 +300,7 @@ def test_the_guide_has_the_order_of_machines() -> None:
 
 @pytest.mark.system
 def test_a_cluster_is_upgraded_under_load(
-    case: Case, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+    case: Case, tmp_path: Path, latest_source: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         monkeypatch.delenv(name)
@@ -322,10 +309,10 @@ def test_a_cluster_is_upgraded_under_load(
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
     monkeypatch.setenv(TRANSPORT_VARIABLE, case.transport)
     monkeypatch.delenv("SYNOD_IGNORE_IMAGES")  # the agents must keep that setting by themselves
-    old = Release(shared(case.release, tmp_path_factory).source().resolve(), tmp_path / "cluster")
+    old = Release(latest_source, tmp_path / "cluster")
     with ExitStack() as stack:
         site, tenant, routes = start_site(case, old, stack)
-        runs = None if case.is_bare else stack.enter_context(ticking(old, tmp_path / "ticks"))
+        runs = stack.enter_context(ticking(old, tmp_path / "ticks"))
         old("snapshot", "save", str(tmp_path / "before.synod"))
         journal = stack.enter_context(sync.connect(site.endpoints, **site.terms))
         journal.transfer_leadership(LAST_NODE)
@@ -334,8 +321,7 @@ def test_a_cluster_is_upgraded_under_load(
         steps = stack.enter_context(
             closing(by_machine(site, journal, old) if case.by_machine else by_hand(site))
         )
-        calls = nullcontext() if case.is_bare else tenant.calling()
-        with Load(b"load/", site.endpoints, **site.terms) as offers, calls:
+        with Load(b"load/", site.endpoints, **site.terms) as offers, tenant.calling():
             for step in steps:
                 done_at[kind_of(step)] = time.time()
                 offers.goes_on()
@@ -343,24 +329,17 @@ def test_a_cluster_is_upgraded_under_load(
                 assert tenant.web_tasks() == tasks, step
             tenant.ecs.update_service(service="web", desiredCount=len(tasks) + 1)
             until(lambda: tenant.is_steady(len(tasks) + 1))
-            if not case.is_bare:
-                until(lambda: len({each.answer for each in requests.outcomes if each.answer}) > len(tasks))
+            until(lambda: len({each.answer for each in requests.outcomes if each.answer}) > len(tasks))
 
         assert not site.old
         assert [each for each in requests.stop() if not each.answer.startswith(f"web {SECRET} ")] == []
         assert tasks < tenant.web_tasks()
         offers.check(journal)
-        if runs:
-            until(lambda: any(run >= done_at["scheduler"] for run in runs()))
-        if not case.is_bare:
-            assert tenant.sent and tenant.receive_all() == tenant.sent
+        until(lambda: any(run >= done_at["scheduler"] for run in runs()))
+        assert tenant.sent and tenant.receive_all() == tenant.sent
         until(lambda: names_kept_setting(site), "synod status names the agents that still ignore images")
         assert synod_alone("verify", str(tmp_path / "before.synod")).code == 0
-        if case.is_bare:  # it cannot read today's cluster.json
-            listing = old.python("-m", "synod", "ps", "--endpoints", ",".join(site.endpoints))
-        else:
-            listing = old("service", "list")
-        assert "web" in listing, "the release's commands work with today's cluster"
+        assert "web" in old("service", "list"), "the release's commands work with today's cluster"
         for name in site.running():
             assert "Traceback" not in site.log(name).read_text(), name
         transports = re.findall(r"'rpc\.listening'.* transport='(\w+)'", site.log("node-1").read_text())

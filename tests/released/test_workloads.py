@@ -1,58 +1,43 @@
-"""The jobs, shares, pools, roles and alarms that the third release wrote (``workloads.py``) go on here.
-
-Jobs, logs and metrics expire, so the wall clock is set back to when the release stopped.
-"""
+"""The jobs, shares, pools, roles and alarms that a release wrote (``recorders/workloads.py``) go on here."""
 
 from __future__ import annotations
 
 import json
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from journal import sync
 from journal.model.witness import mark_of
-from synod.chaos.clock import move_clock
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
-from tests.released.conftest import READY_S, Released, records
-from tests.released.workloads import METRIC, aws, reports
-from tests.support.agent.prepared import prepared
+from tests.released.conftest import READY_S, Recording, recordings, records
+from tests.released.opening import known, move, output, set_clock_back
+from tests.released.recorders.workloads import METRIC, aws, reports
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod, synod_process
 from tests.synod.cli.conftest import synod as synod
 
 
-class SetBack(LocalCluster):
-    def _command(self, _name: str, command: Sequence[str]) -> list[str]:
-        clock = str(self.folder / "clock")
-        return prepared(f"import synod.chaos.clock as it; it.move_clock(it.Path({clock!r}))", *command)
-
-
-def move(synod: Synod, folder: Path, cluster: str, endpoint: str) -> list[str]:
-    """Tell a node's directory its new address; return the node's command."""
-    words = ["node", "--node", "1", "--dir", str(folder), "--cluster", cluster]
-    assert synod(*words, "--moved", "--members", f"1={endpoint}").code == 0
-    return [*words, "--listen", endpoint]
+@pytest.fixture(params=recordings("workloads", "0.3.0.dev0"))
+def recording(request) -> Recording:
+    return request.param
 
 
 @pytest.fixture
-def moved_in(third: Released, synod: Synod, tmp_path: Path, monkeypatch) -> Iterator[LocalCluster]:
+def moved_in(recording: Recording, synod: Synod, tmp_path: Path, monkeypatch) -> Iterator[LocalCluster]:
     """The release's cluster, run by today's programs on free ports."""
-    folder, (port, api_port) = third.cluster(tmp_path / "release"), free_ports(2)
+    folder, (port, api_port) = recording.unpack(tmp_path / "release") / "cluster", free_ports(2)
     plan = json.loads((folder / "cluster.json").read_text())
     plan["nodes"][0]["endpoint"] = f"127.0.0.1:{port}"
     plan |= {"api_port": api_port, "http_ports": {}, "extras": {}}  # no Mesos master is needed
     (folder / "cluster.json").write_text(json.dumps(plan))
-    (folder / "clock").write_text(str(third.said["stopped"] - time.time()))
-    for name in ("time", "time_ns"):
-        monkeypatch.setattr(time, name, getattr(time, name))  # so that it is put back
-    move_clock(folder / "clock")
+    set_clock_back(monkeypatch, tmp_path / "clock", recording.said["stopped"])
     monkeypatch.setenv("SYNOD_DIR", str(folder))
-    cluster = SetBack.load(folder)
+    cluster = LocalCluster.load(folder)
     move(synod, cluster.node_folder(1), cluster.cluster_id, cluster.endpoint(1))
     try:
         cluster.start()
@@ -65,23 +50,12 @@ def moved_in(third: Released, synod: Synod, tmp_path: Path, monkeypatch) -> Iter
         cluster.stop()
 
 
-def known(today, released):
-    """Return a report without the fields that were added since."""
-    if isinstance(today, dict) and isinstance(released, dict):
-        return {name: known(value, released[name]) for name, value in today.items() if name in released}
-    if isinstance(today, list) and isinstance(released, list) and len(today) == len(released):
-        return [*map(known, today, released, strict=True)]
-    return today
-
-
 @pytest.mark.slow
-def test_it_says_the_same_and_goes_on(moved_in: LocalCluster, third: Released, synod: Synod, tmp_path: Path):
-    def ok(*words: str) -> str:
-        done = synod(*words)
-        assert done.code == 0, done
-        return done.out
-
-    said, api = third.said, moved_in.api_endpoint
+def test_it_says_the_same_and_goes_on(
+    moved_in: LocalCluster, recording: Recording, synod: Synod, tmp_path: Path
+):
+    ok = partial(output, synod)
+    said, api = recording.said, moved_in.api_endpoint
     with sync.connect(moved_in.endpoints) as journal:
         assert records(journal, said["scan"]["revision"]) == said["scan"]["records"]
     until(lambda: "no scheduler" not in ok("pool", "list"), "the scheduler's provider")
@@ -106,23 +80,24 @@ def test_it_says_the_same_and_goes_on(moved_in: LocalCluster, third: Released, s
     assert decisions == ["allowed", "allowed", "implicitDeny"]
 
 
-def test_its_directories_and_its_snapshot_are_whole(third: Released, synod: Synod, tmp_path: Path):
-    cluster, file = LocalCluster.load(third.cluster(tmp_path / "release")), third.snapshot()
+def test_its_directories_and_its_snapshot_are_whole(recording: Recording, synod: Synod, tmp_path: Path):
+    data = recording.unpack(tmp_path / "release")
+    file = data / "snapshot.synod"
     restored = synod("snapshot", "restore", str(file), "--dir", str(tmp_path / "new"), "--json").json
-    for path in (file, cluster.node_folder(1), tmp_path / "release/restored", *restored["folders"].values()):
+    for path in (file, data / "cluster/node-1", data / "restored", *restored["folders"].values()):
         assert synod("verify", str(path)).code == 0, path
 
 
-def test_a_directory_that_it_restored_keeps_its_mark(third: Released, synod: Synod, tmp_path: Path):
-    folder = third.cluster(tmp_path / "release").with_name("restored")
+def test_a_directory_that_it_restored_keeps_its_mark(recording: Recording, synod: Synod, tmp_path: Path):
+    folder = recording.unpack(tmp_path / "release") / "restored"
     endpoint = f"127.0.0.1:{free_ports(1)[0]}"
     with synod_process(*move(synod, folder, "restored", endpoint), *FAST) as node:
         try:
             assert synod("status", "--wait", str(READY_S), "--endpoints", endpoint).code == 0
             with sync.connect([endpoint]) as journal:
-                lasting = [record for record in third.said["scan"]["records"] if not record["lease"]]
+                lasting = [record for record in recording.said["scan"]["records"] if not record["lease"]]
                 assert [record for record in records(journal) if not record["lease"]] == lasting
                 journal.put(b"new", b"value")
-                assert mark_of(journal.history) == third.said["mark"]
+                assert mark_of(journal.history) == recording.said["mark"]
         finally:
             node.kill()

@@ -15,7 +15,5 @@ class Mixed(LocalCluster):
     old: set[str]
 
     def _command(self, name: str, command: Sequence[str]) -> list[str]:
-        if name in self.old:  # releases lack these options, or have the first as their default
-            command = [word for word in command if word not in ("--no-confine", "--dynamic-ports=private")]
         words = super()._command(name, command)
         return ["env", f"PYTHONPATH={self.source}", *words] if name in self.old else words

@@ -31,15 +31,12 @@ class Machines:
     def synod(self, *arguments: str) -> Done:
         return synod_alone(*arguments, *self.target, timeout_s=150)
 
-    def start(self, what: str, *more: str, source: Path | None = None) -> None:
-        """``source``: the packages of a release to run instead."""
+    def start(self, what: str, *more: str) -> None:
         words = self.commands[what]
         [place] = [words.index(option) + 1 for option in ("--dir", "--identity") if option in words]
         words[place] = str(self.folder / what)
         with (self.folder / f"{what}.log").open("ab") as log:
             command = [sys.executable, "-m", "synod", *overridden(words, more)]
-            if source is not None:
-                command = ["env", f"--chdir={source}", f"PYTHONPATH={source}", *command]
             self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
 
     def stop(self) -> None:

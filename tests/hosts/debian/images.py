@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import hashlib
 import os
-import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from tests.released.conftest import LATEST
 from tests.released.promises import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -22,8 +22,7 @@ CACHE = ROOT / "build/hosts"
 RECIPE = Path(__file__).with_name("make-image")
 MACHINE = f"systemd-{os.environ['SYSTEMD']}" if os.environ.get("SYSTEMD") else "machine"
 """The name of the tree and the disk that boot."""
-VERSIONS = {"735d3f7d": "0.3.0.dev0", "95b224d9": "1.0.0"}
-RELEASE = "735d3f7d"
+RELEASE = LATEST
 ENVIRONMENT = ("requirements.lock", "requirements-dev.lock", "scripts/setup")
 PACKAGING = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "scripts/dist.py", "scripts/install")
 DISK_SIZE = "12G"
@@ -85,7 +84,7 @@ def in_builder(script: str) -> None:
 
 
 def copy_source(source: Path, release: str = "") -> None:
-    """Copy this checkout's source, or a release's packages in today's wrapping."""
+    """Copy this checkout's source, or a release's packages with today's libraries and installer."""
     shutil.rmtree(source, ignore_errors=True)
     (source / "scripts").mkdir(parents=True)
     for name in (*ENVIRONMENT, *PACKAGING, "CHANGELOG.md"):
@@ -94,10 +93,6 @@ def copy_source(source: Path, release: str = "") -> None:
         shutil.copytree(ROOT / name, source / name)
     if release:
         run("tar", "-xf", ROOT / f"tests/released/{release}/source.tar.xz", "-C", source)
-        if not (moved := source / "journal/moved.py").exists():  # setup.py reads it
-            moved.write_text("NEW_PATHS = {}\n")
-        project, version = source / "pyproject.toml", f'version = "{VERSIONS[release]}"'
-        project.write_text(re.sub(r"(?m)^version = .*", version, project.read_text()))
         return
     for package in PACKAGES:
         shutil.copytree(
@@ -126,7 +121,8 @@ def main() -> None:
         tree(MACHINE, "newer", "machine", suite)
     keep(f"{MACHINE}.raw", stamp_of(MACHINE), disk)
     keep("venv", digest_of((ROOT / name for name in ENVIRONMENT), stamp_of("builder")), environment)
-    keep(f"{RELEASE}.run", stamp_of("venv"), lambda: installer(f"{RELEASE}.run", RELEASE))
+    digest = digest_of([ROOT / f"tests/released/{RELEASE}/source.tar.xz"], stamp_of("venv"))
+    keep(f"{RELEASE}.run", digest, lambda: installer(f"{RELEASE}.run", RELEASE))
     source = [path for package in PACKAGES for path in sorted((ROOT / package).rglob("*"))]
     source = [path for path in source if path.is_file() and path.suffix != ".pyc"]
     digest = digest_of([*source, *(ROOT / name for name in PACKAGING)], stamp_of("venv"))

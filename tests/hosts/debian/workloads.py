@@ -18,7 +18,6 @@ from typing import Any
 
 from tests.hosts.debian.guest import ADDRESS, FILES, OUTSIDE, REGISTRY, Guest, until
 from tests.hosts.debian.images import ROOT
-from tests.released.make import unpack
 
 IMAGE = f"{REGISTRY}/busybox:1"
 WEB, OUTWARD, DATABASE = "8080/", "8080/cgi-bin/fetch", "8081/cgi-bin/fetch"
@@ -213,7 +212,7 @@ class Site:
     def _take_identity(self) -> None:
         packed = self.guest.ok("tar -chC /var/lib/synod-machine/identity operator | base64")
         with tarfile.open(fileobj=io.BytesIO(base64.b64decode(packed))) as archive:
-            unpack(archive, self.guest.folder)
+            archive.extractall(self.guest.folder)
 
     def file(self, name: str, content: object) -> str:
         (self.guest.folder / name).write_text(json.dumps(content))

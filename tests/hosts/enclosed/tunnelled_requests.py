@@ -23,6 +23,7 @@ import pytest
 from agent.decide.network import name_of, tunnel_of
 from agent.supervision.isolation import join_network
 from balancer.haproxy import Haproxy
+from balancer.loop import EXEMPT
 from cluster import keys, offers
 from cluster.feed import share
 from cluster.kinds import Kind
@@ -35,7 +36,7 @@ from tests.agent.enclosed.groups import Stage
 from tests.agent.enclosed.machines import CLUSTER, DEADLINE_S, NODE, SYNOD, defined
 from tests.agent.enclosed.zones import ADDRESSES, Zones
 from tests.dockerd import dockerd
-from tests.released.conftest import fourth as fourth
+from tests.released.conftest import latest_source as latest_source
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(900)
@@ -83,7 +84,7 @@ PORTS = [*HTTP.values(), *(port + 1000 for port in HTTP.values())]
 
 
 class Cluster(Zones):
-    """Each program starts from the source of release 1.0.0, until it is upgraded."""
+    """Each program starts from the source of the latest release, until it is upgraded."""
 
     def __init__(self, folder: Path, released: Path) -> None:
         super().__init__(folder)
@@ -111,8 +112,8 @@ class Cluster(Zones):
 
 
 @pytest.fixture
-def cluster(tmp_path, fourth) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path, fourth.source())
+def cluster(tmp_path, latest_source) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path, latest_source)
     cluster.start("node", *SYNOD, *cluster.commands["node 1"][0], "--election-timeout-ms", "300")
     with ExitStack() as stack:
         stack.callback(cluster.power_off)
@@ -273,10 +274,12 @@ async def test_requests_take_the_tunnel(cluster: Cluster) -> None:
                 await deploy(stage, name, site)
             await eventually(lambda: all(visit(1)) and all(visit(4)))
             with plaintext() as packets:
-                visit(1)
-            assert packets, "release 1.0.0 sends them in the clear"
+                on_machine(1, get, ADDRESSES[4], SITES["fixed"].host_port)
+            assert packets, "the capture shows a request that goes past the balancer"
 
-            await an_upgrade_fails_no_request(stage, cluster)
+            with plaintext() as packets:
+                await an_upgrade_fails_no_request(stage, cluster)
+            assert not packets
             await targets_notice_no_difference(cluster)
             await outsiders_reach_no_dynamic_port(stage, cluster)
             await an_edge_without_an_agent_is_named(stage, cluster)
@@ -288,18 +291,11 @@ async def test_requests_take_the_tunnel(cluster: Cluster) -> None:
 async def an_upgrade_fails_no_request(stage: Stage, cluster: Cluster) -> None:
     """Balancer 1 is upgraded before its targets' agents, and balancer 4 after them."""
     with visitors(1, 4):
-        cluster.restart("worker-1")
-        cluster.restart("balancer-1")
-        await eventually(lambda: "unencrypted" in troubles(stage, 1))
-        assert all(text in troubles(stage, 1) for text in (ADDRESSES[3], ADDRESSES[4], "agent is too old"))
-        for name in ("worker-3", "worker-4"):
+        for name in ("worker-1", "balancer-1", "worker-3", "worker-4", "balancer-4"):
             cluster.restart(name)
-        await eventually(lambda: is_encrypted(cluster, 1) and not troubles(stage, 1))
-        cluster.restart("balancer-4")
-        await eventually(lambda: is_encrypted(cluster, 4))
-        await eventually(
-            lambda: cluster.said("balancer-4").rpartition("balancer.started")[2].count("reloaded")
-        )
+            event = "agent.connected" if name.startswith("worker") else "balancer.started"
+            await eventually(lambda name=name, event=event: cluster.said(name).count(event) > 1)
+        await eventually(lambda: all(is_encrypted(cluster, n) and not troubles(stage, n) for n in (1, 4)))
 
 
 async def targets_notice_no_difference(cluster: Cluster) -> None:
@@ -344,11 +340,12 @@ async def outsiders_reach_no_dynamic_port(stage: Stage, cluster: Cluster) -> Non
 
 
 async def an_edge_without_an_agent_is_named(stage: Stage, cluster: Cluster) -> None:
-    """One that is upgraded keeps serving. A new one does not start to."""
+    """One with a directory of 1.0.0, which lacks a file, keeps serving. A new one does not start to."""
+    (cluster.folder / "balancer-2" / EXEMPT).unlink()
     cluster.restart("balancer-2")
     await eventually(lambda: "unencrypted" in troubles(stage, 2))
     assert ADDRESSES[4] in troubles(stage, 2) and "role worker" in troubles(stage, 2)
-    assert on_machine(2, get, "127.0.0.1", HTTP["dynamic"])[0]
+    await eventually(lambda: on_machine(2, get, "127.0.0.1", HTTP["dynamic"])[0])
     cluster.kill("balancer-2")
     Haproxy(cluster.folder / "balancer-2").stop()
     cluster.start_balancer(2, "new-balancer", is_current=True)

@@ -22,7 +22,6 @@ from cluster.records import QueuedRun, Schedule, ScheduleProgress, TaskStatus
 from journal.offers import prefix_range
 from journal.sync import connect
 from synod.local.state import free_ports
-from tests.released.conftest import SECOND, shared
 from tests.support.metrics import ROOT, fetch
 from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, Synod
@@ -33,14 +32,14 @@ MONTH_S = 30 * 86_400
 class Process:
     """A `synod` process with a clock of its own; with the machine's if the offset is None."""
 
-    def __init__(self, folder: Path, offset_s: float | None, words: list[str], source: Path) -> None:
+    def __init__(self, folder: Path, offset_s: float | None, words: list[str]) -> None:
         self.http = f"127.0.0.1:{free_ports(1)[0]}"
         self._offset, self._log = folder / "offset", folder / "log"
         self.set_clock(offset_s or 0)
         program = ["synod"] if offset_s is None else ["synod.chaos.clock", str(self._offset)]
         command = [sys.executable, "-m", *program, *words]
         with self._log.open("w") as log:
-            self.process = subprocess.Popen([*command, "--http-listen", self.http], stderr=log, cwd=source)
+            self.process = subprocess.Popen([*command, "--http-listen", self.http], stderr=log, cwd=ROOT)
 
     def set_clock(self, offset_s: float) -> None:
         self._offset.with_suffix(".new").write_text(str(offset_s))
@@ -74,16 +73,16 @@ class Machines:
         self._folder, self._stack, self._started = folder, stack, 0
         self.endpoints = ""
 
-    def start(self, *words: str, offset_s: float | None = None, source: Path = ROOT) -> Process:
+    def start(self, *words: str, offset_s: float | None = None) -> Process:
         self._started += 1
         folder = self._folder / str(self._started)
         folder.mkdir()
         where = [] if words[0] == "node" else ["--endpoints", self.endpoints]
-        process = Process(folder, offset_s, [*words, *where], source)
+        process = Process(folder, offset_s, [*words, *where])
         self._stack.callback(process.kill)
         return process
 
-    def nodes(self, *offsets_s: float | None, source: Path = ROOT) -> list[Process]:
+    def nodes(self, *offsets_s: float | None) -> list[Process]:
         endpoints = [f"127.0.0.1:{port}" for port in free_ports(len(offsets_s))]
         self.endpoints = ",".join(endpoints)
         peers = ",".join(f"{number}={endpoint}" for number, endpoint in enumerate(endpoints, 1))
@@ -92,14 +91,14 @@ class Machines:
             folder = self._folder / f"node-{number}"
             own = ("--node", str(number), "--dir", str(folder), "--listen", endpoints[number - 1])
             words = ("node", "--create", *own, "--members", peers, "--cluster", "clocks", *FAST)
-            nodes.append(self.start(*words, offset_s=offset_s, source=source))
+            nodes.append(self.start(*words, offset_s=offset_s))
         self.journal = self._stack.enter_context(connect(self.endpoints))
         self.journal.offer(offers.create_cluster("default"), timeout_s=60)
         return nodes
 
-    def api(self, offset_s: float | None = None, source: Path = ROOT):
+    def api(self, offset_s: float | None = None):
         address = f"127.0.0.1:{free_ports(1)[0]}"
-        process = self.start("api", "--listen", address, offset_s=offset_s, source=source)
+        process = self.start("api", "--listen", address, offset_s=offset_s)
         process.logged("api.serves")
         sqs = boto3.client(
             "sqs",
@@ -221,11 +220,10 @@ def test_beside_three_nodes_processes_with_wrong_clocks_go_by_the_majoritys_time
 
 
 @pytest.mark.long
-def test_status_names_missing_processes_but_not_while_older_ones_may_run(machines, tmp_path_factory):
-    older = shared(SECOND, tmp_path_factory).source()
+def test_status_names_missing_processes(machines):
     machines.nodes(None)
-    scheduler = machines.start("scheduler", source=older)
-    api, _ = machines.api(source=older)
+    scheduler = machines.start("scheduler")
+    api, _ = machines.api()
     scheduler.readyz("ok")
     machines.would_know()
     assert machines.warnings() == []

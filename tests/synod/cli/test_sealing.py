@@ -19,8 +19,6 @@ from journal.security.vault import SEALING, Vault, key_id_of
 from synod.admin import sealing
 from synod.cli.app import run
 from synod.local import LocalCluster
-from tests.released.conftest import Released, second  # noqa: F401
-from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
 
@@ -32,9 +30,8 @@ ROTATE = ("secret", "rotate-key", "--timeout", "60")
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory, second: Released) -> Iterator[Mixed]:  # noqa: F811
-    cluster = Mixed.create(tmp_path_factory.mktemp("sealing"), tls="local", node_args=FAST)
-    cluster.source, cluster.old = second.source(), set()
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    cluster = LocalCluster.create(tmp_path_factory.mktemp("sealing"), tls="local", node_args=FAST)
     try:
         cluster.start()
         cluster.wait_ready(READY_S)
@@ -184,7 +181,7 @@ def test_a_caller_without_a_certificate_cannot_choose_the_key(nodes: LocalCluste
         ask(nodes.endpoint(1), methods.KEYS, KeysRequest(add="mine", secret=bytes(32)), (), 60)
 
 
-def test_nothing_changes_while_a_node_is_down_or_of_the_last_release(synod: Synod, nodes: Mixed) -> None:
+def test_nothing_changes_while_a_node_is_down(synod: Synod, nodes: LocalCluster) -> None:
     def held() -> tuple[set[bytes], bytes]:
         """Return the keys, and the one that seals. An exchange with another node may reorder the rest."""
         *others, in_use = vault(nodes, 1).pack().splitlines()
@@ -195,17 +192,10 @@ def test_nothing_changes_while_a_node_is_down_or_of_the_last_release(synod: Syno
     try:
         down = synod(*ROTATE)
         assert down.code == 3 and "was not rotated: node 3: " in down.err, down
-        nodes.old.add("node-3")
-    finally:
-        nodes.start_node(3)
-    try:
-        nodes.wait_ready(READY_S)
-        old = synod(*ROTATE)
-        assert old.code == 3 and "node 3: its release cannot rotate" in old.err, old
         assert held() == before
     finally:
-        nodes.old.clear()
-        restart(nodes, 3)
+        nodes.start_node(3)
+        nodes.wait_ready(READY_S)
 
 
 def test_a_node_with_old_keys_fetches_the_new_one(synod: Synod, nodes: LocalCluster) -> None:

@@ -1,0 +1,1 @@
+"""In each module, ``record`` has a release write one kind of data, and returns what it said of that."""
