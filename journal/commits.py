@@ -83,8 +83,8 @@ class Interest(NamedTuple):
         return sorted([*single, *map(prefix_range, self.prefixes)]) or [(b"", b"")]
 
     def asked(self) -> tuple[bytes, ...]:
-        """Return a tail request's prefixes, which include the exact keys for nodes that know only prefixes.
-        Items that start with an exact key are kept, because on a newer node that key matches only itself."""
+        """Return a tail request's prefixes, among which ``Connection.tail`` also takes the exact keys.
+        Items that start with an exact key are kept, because that key matches only itself."""
         return tuple(sorted([*self.prefixes, *self.keys]))
 
     def of(self, commits: Sequence[Commit]) -> Sequence[Commit]:

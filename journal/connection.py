@@ -193,10 +193,10 @@ class Connection(Protocol):
     ) -> AbstractAsyncContextManager[AsyncIterator[TailMessage]]:
         """Open a stream of messages that starts at revision ``after + 1``; leaving the block closes it.
 
-        Empty ``prefixes`` means all keys. A prefix that is also in ``keys`` matches only that exact key; an
-        older node ignores this and sends more. The node sends a progress message immediately if there is
-        nothing to send, and whenever it has sent nothing for ``progress_interval_s``. So a receiver
-        that gets nothing for several such intervals knows that the stream is dead.
+        Empty ``prefixes`` means all keys. A prefix that is also in ``keys`` matches only that exact key. The
+        node sends a progress message immediately if there is nothing to send, and whenever it has sent
+        nothing for ``progress_interval_s``. So a receiver that gets nothing
+        for several such intervals knows that the stream is dead.
 
         Entering or iterating raises ``RevisionCompacted`` (history after ``after`` is trimmed),
         ``RevisionInFuture`` (``after`` is beyond this node), ``Overloaded`` or ``Unavailable``.
@@ -271,7 +271,7 @@ class Connection(Protocol):
 class CanForward(Protocol):
     """A connection whose node, if ``forwards`` is set, passes offers and keep-alives on to the leader.
 
-    The node may still raise ``NotLeader`` if it knows no leader, or if it or the leader is an older release.
+    The node may still raise ``NotLeader`` if it knows no leader.
     """
 
     forwards: bool
@@ -298,10 +298,7 @@ class CanRenew(Protocol):
     """A connection that renews leases at any node, for low-traffic clients. ``tail`` takes ``is_quiet``."""
 
     async def lease_renew(self, lease: int) -> tuple[int, int]:
-        """Like ``lease_keep_alive``, but on any node; return the TTL and ``Node.generation``.
-
-        A node of an earlier release raises ``WrongCluster``.
-        """
+        """Like ``lease_keep_alive``, but on any node; return the TTL and ``Node.generation``."""
 
 
 class Connector(Protocol):

@@ -31,8 +31,8 @@ TTL_SLACK = 1.5
 
 
 def longest_backoff_s(size: int) -> float:
-    """Return the longest time that each of ``size`` clients backs off from overloaded nodes. Clients of
-    release 1.0.0 sleep this long. Later ones retry sooner, but a node may tell them to wait several times."""
+    """Return the longest time that each of ``size`` clients backs off from overloaded nodes. They
+    retry sooner, but a node may tell them to wait several times."""
     return min(size / MOVES_PER_S * SLOWDOWN_MAX, WINDOW_S_MAX)
 
 

@@ -21,6 +21,7 @@ from journal.rpc import methods
 from journal.rpc.client.blocking import ask
 from journal.rpc.errors import unpack_error
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.releases import check_status
 from journal.security.access import find_access
 from journal.types import Revision
 
@@ -65,6 +66,7 @@ def statuses(
     def status(endpoint: str) -> None:
         try:
             reply = ask(endpoint, methods.STATUS, pb.StatusRequest(), metadata, timeout_s, access)
+            check_status(reply, endpoint)
             answers[endpoint] = status_of(reply)
         except JournalError as error:
             answers[endpoint] = str(error)

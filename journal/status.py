@@ -173,6 +173,8 @@ class LinkStatus:
     """Round-trip times of all answered pings."""
     is_refused: bool = False
     """True if the peer is reachable but rejects this node's stream."""
+    is_too_old: bool = False
+    """True if this node rejects the peer's stream because of its release (``journal.rpc.releases``)."""
 
 
 @dataclass(frozen=True, slots=True)

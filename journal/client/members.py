@@ -5,7 +5,7 @@ invalid, and the client confirms the change by reading the member list.
 
 If the retry is refused as unsafe, the first attempt may still take effect: it may be in flight, or accepted
 under a deposed leader. So a refusal is final only if each earlier attempt was never proposed, or proposed in
-a slot that is chosen by now. Nodes of 1.0.0 report no slots, so with them the outcome stays unknown.
+a slot that is chosen by now.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | N
             )
             return ttl_ms
         raise AttemptTimeout(f"{endpoint} did not answer within {timeout_s:g} s", timeout_s)
-    except Overloaded, WrongCluster:  # the latter also comes from an older node that lacks the method
+    except Overloaded, WrongCluster:
         return None
     except FAILOVER_ERRORS as error:
         if isinstance(error, NotLeader) and error.endpoint:

@@ -286,7 +286,7 @@ class Tail[E: TailMessage | SnapshotPage]:
                 and not self._router.may_be_proxy(endpoint)
             )
             progress_s = config.tail_progress_interval_s
-            # Passed only if needed: an older connector may lack these parameters.
+            # Passed only if needed: a custom connector may lack these parameters.
             options: dict[str, Any] = {"keys": sorted(key_filter.keys)} if key_filter.keys else {}
             if is_quiet:
                 progress_s, options["is_quiet"] = PROGRESS_S, True
@@ -296,8 +296,6 @@ class Tail[E: TailMessage | SnapshotPage]:
                 async for message in messages:
                     silence.deadline = math.inf
                     self._verify_contiguous(message, endpoint)
-                    if key_filter.keys:
-                        message = message._replace(commits=key_filter.of(message.commits))
                     if message.last >= message.first:
                         self._router.saw(message.last)
                         self._advanced_at = trio.current_time()

@@ -1,7 +1,6 @@
 """The path of an offer from the API to a slot (validation, admission, batching), and read barriers. PURE.
 
 * ``arrivals``, ``gate``: queue and validate clients' batches. ``entry_check``: an acceptor's validation.
-* ``newer``: offers that wait until all members are upgraded.
 * ``admission``: the leader's queued and in-flight offers. ``pace``: the batching delay between slots.
 * ``fair_queue``: fair queueing between clients on congested links.
 * ``footprint``: limits on the memory and storage that an offer would cost. ``when_full``: full-disk policy.

@@ -87,11 +87,10 @@ _NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
 class Submission:
     """One pending client batch and its verdicts so far."""
 
-    __slots__ = ("is_aside", "may_rewrite", "missing", "raw", "reply", "revoked", "verdicts")
+    __slots__ = ("is_aside", "missing", "raw", "reply", "revoked", "verdicts")
 
-    def __init__(self, raw: RawBatch, reply: Reply, *, may_rewrite: bool = True) -> None:
+    def __init__(self, raw: RawBatch, reply: Reply) -> None:
         self.is_aside = False
-        self.may_rewrite = may_rewrite
         self.raw = raw
         self.reply = reply
         self.verdicts: list[Verdict | None] = [None] * len(raw.offers)
@@ -206,9 +205,7 @@ class Admission:
     def idle(self) -> bool:
         return self.offers == 0
 
-    def submit(
-        self, raw: RawBatch, reply: Reply, *, is_from_client: bool = False, may_rewrite: bool = True
-    ) -> None:
+    def submit(self, raw: RawBatch, reply: Reply, *, is_from_client: bool = False) -> None:
         """Queue a batch. Either raises ``Overloaded``, or calls ``reply`` exactly once. The leader's own
         batches bypass the fair queue, so that no later grant overtakes the expiry of a lease."""
         limits, size = self._limits, len(raw.data)
@@ -225,7 +222,7 @@ class Admission:
         self.offers += len(raw.offers)
         self.bytes += size
         work = raw.work if raw.work - len(raw.offers) < MEASURED_WORK else UNKNOWN
-        submission = Submission(raw, reply, may_rewrite=may_rewrite)
+        submission = Submission(raw, reply)
         for lease in submission.revoked:
             self.revoking[lease] += 1
         part = _Part(submission, None, work)
@@ -470,7 +467,7 @@ class Admission:
         self, submission: Submission, offer: Any, pending: Callable[[bytes], Iterator[Growth]], own: Growth
     ) -> Steps[Footprint]:
         footprint = yield from measure(offer, self._space, pending, own, self._limits)
-        if submission.may_rewrite and not footprint.exceeds:
+        if not footprint.exceeds:
             counting = count_tombstones(offer, self._space, self._worthwhile)
             footprint.needs_rewrite, footprint.work = yield from counting
         return footprint

@@ -2,14 +2,14 @@
 
 The fold supports only "unchanged since revision R". If a key is written constantly, an offer conditional on
 it never commits, even if it only needs the key to exist. New conditions cannot be added to the fold, because
-earlier releases must reach the same verdicts.
+all releases must reach the same verdicts.
 
 So such an offer is *deferred*: it lists its ranges with a test for each, and has a placeholder for R. The
 leader waits until no in-flight entry writes those ranges, runs the tests, and sets R to its own revision. The
 fold checks R as usual, so a stale leader is harmless.
 
-The placeholder is a future revision. If a test fails, or the leader runs an earlier release, the offer is
-proposed unchanged and the fold rejects it. The early check never rejects it: another attempt may have passed.
+The placeholder is a future revision. If a test fails, the offer is proposed unchanged and the fold rejects
+it. The early check never rejects it: another attempt may have passed.
 """
 
 from __future__ import annotations

@@ -25,7 +25,6 @@ from journal.entries import (
 )
 from journal.errors import OfferInvalid, ProtocolViolation
 from journal.intake.gate import check_batch
-from journal.intake.newer import has_newer
 from journal.limits import Limits
 from journal.paxos.membership import Membership
 from journal.paxos.messages import AcceptedValue
@@ -73,8 +72,6 @@ class EntryValidator:
         self._bytes = 0
         self.work = 0
         """The total cost of all offers validated so far (``journal.space.work``)."""
-        self.saw_newer = False
-        """True once an entry has held an offer that earlier versions refuse (``journal.intake.newer``)."""
 
     def check(self, entry: bytes) -> None:
         """Raise ``ProtocolViolation`` if ``entry`` must not be accepted."""
@@ -83,8 +80,6 @@ class EntryValidator:
         batches, work = check_entry(entry)
         if batches is not None:
             self.work += work % UNKNOWN
-            if not self.saw_newer and work > sum([len(batch[3]) for batch in batches]):
-                self.saw_newer = any(has_newer(batch[3], work) for batch in batches)
             self._decoded[entry] = batches, work > AT_ONCE_WORK_MAX
             self._bytes += len(entry)
             while self._bytes > DECODED_BYTES_MAX:

@@ -56,8 +56,8 @@ so a higher figure would make the leader's check slower than that scan."""
 DELETES_WORK_MAX: Final = 1_000_000
 """The work (``space.work``) that the leader spends on finding the keys of one offer's range deletes."""
 DELETES_MAX: Final = FOLD_DELETE_RANGE_KEYS_MAX
-"""The single deletes that a rewrite adds. No node applies ``offer_operations_max`` to a log entry, but those
-of earlier releases fold single deletes without a pause."""
+"""The single deletes that a rewrite adds. No node applies ``offer_operations_max`` to a log entry, so this
+keeps a rewritten offer within what one range delete may cost."""
 DELETE_BYTES: Final = 5
 """The most that a packed delete takes in addition to its key."""
 

@@ -14,8 +14,7 @@ differ because nodes lose their directories and are replaced. With no node id in
 That is not enough for a restore that keeps the cluster id and certificates, because its nodes have new ids.
 So such a restore gives its history a *mark*: its time and a random number. Every directory of that history is
 created with the mark, and peers and witnesses must have the same one; other histories have none. Of two marks
-the greater is the later. In the text a mark looks like an incarnation with an impossible node id, so
-clients that predate marks store it, send it back, and are refused like any other.
+the greater is the later. In the text a mark looks like an incarnation with an impossible node id.
 
 A client is pinned to the first cluster that it reaches (``Pin``), so its reads and in-flight offers all
 belong to one cluster. The cluster behind an address can change at any moment. So every connection tells its
@@ -197,7 +196,7 @@ class Pin:
             raise WrongCluster(f"this is cluster {cluster}, not {self.cluster}")
         witness = find_witness(history)
         if witness is None:
-            return  # an older version, or a node whose incarnation its peers have not yet confirmed
+            return  # a node whose incarnation its peers have not yet confirmed
         if self.witness is not None:
             witness.check(self.witness)
         self.witness = witness

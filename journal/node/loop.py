@@ -78,7 +78,7 @@ class NodeLoop:
         self._transport = transport
         self._log = parts.log_store
         self._core = parts.core
-        self._checked, self._newer = parts.checked, parts.newer
+        self._checked = parts.checked
         self._identities = parts.identities
         self._positions = parts.course
         self._leader_state = parts.leader_state
@@ -318,7 +318,7 @@ class NodeLoop:
         if self._disk_space.plan(now).hands_over:
             self._members.transfer_for_bad_disk(now, "leader.disk_full")
         elif self._is_write_queue_full and self._core.disk_hangs:
-            # No follower has challenged this leader: they may run an older version, or be short of space.
+            # No follower has challenged this leader: they may be short of space.
             self._members.transfer_for_bad_disk(now, "leader.disk_hangs")
         if self._folding.is_long:
             self._reads.prolong(now, self.space.revision)
@@ -369,8 +369,6 @@ class NodeLoop:
                     self.wake()
                 return
             work += proposal.work
-            if proposal.work > proposal.offers:  # not only plain puts
-                self._newer.check_proposal(proposal)
             slot = core.propose(proposal.value, now)
             assert slot is not None
             assert slot == next_slot, (slot, next_slot)
@@ -414,8 +412,6 @@ class NodeLoop:
         if effects.send_now or also_send:
             self.send([*effects.send_now, *also_send])
         if effects.must_persist:
-            if self._checked.saw_newer:
-                self._newer.set()
             # Sync before send: queue the promise and accepted values, then the messages that need them.
             # The writer passes those to ``is_durable`` only after the fsync.
             self._writer.log(self._log.writes_for(effects))

@@ -29,7 +29,6 @@ from journal.errors import (
     StorageError,
     Unavailable,
 )
-from journal.intake import newer
 from journal.intake.admission import Reply
 from journal.intake.arrivals import Arrivals, Authorizer
 from journal.intake.footprint import explained
@@ -54,7 +53,6 @@ from journal.security.lifetime import Lifetime
 from journal.security.policy import Caller
 from journal.security.records import AUTHORITIES
 from journal.snapshots.serve import SnapshotPart
-from journal.space.work import UNKNOWN
 from journal.status import Activity, Alarm, Counters, LinkStatus, not_ready
 from journal.status import NodeMember as NodeMember
 from journal.status import NodeStatus as NodeStatus
@@ -283,7 +281,7 @@ class Node(NodeLoop):
             raise self._leader_state.leader_error()
         if (refusal := self._disk_space.refusal(batch, self._clock.now())) is not None:
             raise refusal
-        if batch.base > self.space.revision or self._is_too_new(batch):
+        if batch.base > self.space.revision:
             self._submit_after_barrier(batch, reply)
         else:
             self._enqueue(batch, reply)
@@ -291,9 +289,7 @@ class Node(NodeLoop):
     def _submit_after_barrier(self, batch: RawBatch, reply: Reply) -> None:
         """Admit a batch whose client has seen a later revision (``base``) than this node, after a read
         barrier. If ``base`` is still ahead then, refuse it: it comes from a recreated or restored cluster,
-        which may have decided the offer already. Later commits here would hide that.
-
-        A batch that seems too new for the members waits too: an earlier leader may have admitted it."""
+        which may have decided the offer already. Later commits here would hide that."""
 
         def folded(revision: Revision | JournalError) -> None:
             if isinstance(revision, JournalError):
@@ -302,8 +298,6 @@ class Node(NodeLoop):
                 reply(RevisionInFuture(Revision(batch.base), revision))
             elif not self._leader_state.leads or self._stopping:
                 reply(self._leader_state.leader_error())
-            elif self._is_too_new(batch):
-                reply(newer.refusal())
             else:
                 try:
                     self._enqueue(batch, reply)
@@ -313,34 +307,12 @@ class Node(NodeLoop):
         self.read_barrier(folded)
 
     def _enqueue(self, batch: RawBatch, reply: Reply) -> None:
-        may_rewrite = not isinstance(reply, ComparingReply) or (
-            batch.work >= UNKNOWN and self._are_all_upgraded()  # only such batches have ranges
-        )
-        self._admission.submit(batch, reply, is_from_client=True, may_rewrite=may_rewrite)
+        self._admission.submit(batch, reply, is_from_client=True)
         wait_s = self._wait_s(self._clock.now())
         if wait_s == 0:
             self.wake()
         elif wait_s < inf:
             self._driver.wake_in(wait_s)
-
-    def _is_too_new(self, batch: RawBatch) -> bool:
-        """Return whether a member may refuse ``batch``. After the first such batch, silence is no obstacle:
-        all members were upgraded then, and no older one has been promoted since."""
-        if not newer.has_newer(batch.offers, batch.work):
-            return False
-        upgraded = self._upgraded()
-        return False in upgraded or (None in upgraded and not self._newer.is_set)
-
-    def _are_all_upgraded(self) -> bool:
-        """Return whether every member has told this leader that it has version 1.1 or later."""
-        return all(self._upgraded())
-
-    def _upgraded(self) -> list[bool | None]:
-        """Return for each other member whether it has version 1.1 or later; None if it has not responded."""
-        core = self._core
-        progress = core.peers_progress
-        others = {*core.membership.nodes, *core.newest_membership[1].nodes} - {self.config.node}
-        return [progress[node].knows_rewrites if node in progress else None for node in sorted(others)]
 
     def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
         """Return the verdict for an offer id, as far as this node has folded. None: not seen. ``Expired``: it

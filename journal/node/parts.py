@@ -13,7 +13,6 @@ from journal.node.config import Environment
 from journal.node.disk import snapshots, writer
 from journal.node.disk.capacity import DiskSpace
 from journal.node.disk.maintenance import Maintenance
-from journal.node.disk.newer_flag import NewerFlag
 from journal.node.disk.recovery import recover
 from journal.node.disk.snapshots import SnapshotHost
 from journal.node.disk.writer import Writer
@@ -48,7 +47,6 @@ class Parts:
     core: Paxos
     """The Multi-Paxos state machine."""
     checked: EntryValidator
-    newer: NewerFlag
     identities: Identities
     course: StoragePositions
     """The members' fsync counts, to detect a data directory that was restored from an old copy."""
@@ -112,8 +110,6 @@ def build(
     driver = driver or TrioDriver(clock)
     writes = Writer(env, driver, node, space.applied)
     writes.log_writes.extend(start.repair_writes)
-    newer = NewerFlag(writes)
-    newer.check_leases(space.leases)
     tails = TailHub(space, log, limits)
     admission = Admission(space, limits, tails.label_of)
     commands = CommandQueue()
@@ -121,7 +117,7 @@ def build(
     care = DiskRepair(
         config.node, storage, log, limits, retry_s=config.paxos.retry_interval_s, now=clock.now(), log=env.log
     )
-    host = SnapshotHost(env, start, membership, tails, writes, folding, newer, node)
+    host = SnapshotHost(env, start, membership, tails, writes, folding, node)
     history = AutoCompactor(env, space, admission)
     disk_space = DiskSpace(env, care, core, space, leader_state, writes, history, host.catch_up, disk_free)
     return Parts(
@@ -130,7 +126,6 @@ def build(
         space=space,
         core=core,
         checked=checked,
-        newer=newer,
         identities=identities,
         course=course,
         leader_state=leader_state,
@@ -144,7 +139,7 @@ def build(
         folding=folding,
         leases=LeaseKeeper(env, core, space, leader_state, admission),
         floor=FloorKeeper(space, leader_state, admission, limits),
-        members=MembershipManager(env, core, leader_state, newer, node.command),
+        members=MembershipManager(env, core, leader_state, node.command),
         forwarder=Forwarder(env, core, space, leader_state, run),
         renewals=Renewals(core, space, folding, clock.now),
         receiver=ForwardReceiver(env, core, space, leader_state),

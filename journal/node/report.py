@@ -54,8 +54,10 @@ class Report:
             refusals = sorted(self._parts.identities.refused.items())
             refused = "; ".join(f"refused by node {by}: {why}" for by, why in refusals)
             joining = "" if node in core.endpoints else " and not a member: add it with `synod member add`"
-            unreached = diagnose_connectivity(node, core.endpoints, self._peers()) if not refused else ""
-            leaderless = f"no leader{joining}{unreached and f'; {unreached}'}"
+            cause = "; ".join(link.why for link in self._links().values() if link.is_too_old)
+            if not (cause or refused):
+                cause = diagnose_connectivity(node, core.endpoints, self._peers())
+            leaderless = f"no leader{joining}{cause and f'; {cause}'}"
         elif (to_leader := self._links().get(core.leader)) is not None and to_leader.is_refused:
             refused = to_leader.why
         disk_full, is_peer_full = self._disk_full()

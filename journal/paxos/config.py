@@ -33,12 +33,9 @@ class PeerProgress(NamedTuple):
     full: bool = False
     compact_to: int = 0
     overfull: bool = False
-    can_rest: bool = False
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
-    knows_rewrites: bool | None = None
-    """None until the first reply."""
 
 
 class DiskState(NamedTuple):

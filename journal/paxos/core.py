@@ -648,17 +648,17 @@ class Paxos:
             return
         if message.ballot > self._acceptor.promised:
             self._promise(message.ballot)
-        page_bytes = self._send_promise(sender, message.first, paged=message.paged)
+        page_bytes = self._send_promise(sender, message.first)
         # A retransmission does not reset the election timer: that candidate may be unable to receive replies.
         if self.leader is None and (message.ballot, message.first) > self._prepared:
             self._prepared, self._pre_vote = (message.ballot, message.first), None
             self._election_timer.await_election(sender, page_bytes, self._now)
 
-    def _send_promise(self, to: NodeId, first: Slot, *, paged: bool = False) -> int:
+    def _send_promise(self, to: NodeId, first: Slot) -> int:
         """Send the Promise once all pending writes are fsynced, and return the size of its first page.
-        With ``paged``, a long Promise is sent one page per request, so that the candidate sets the pace."""
+        A peer gets a long Promise one page per request, so that it sets the pace."""
         pages = self._acceptor.promises(first, self.chosen, self.config.message_bytes_max)
-        if paged and len(pages) > 2:  # the last page is always empty
+        if to != self._node and len(pages) > 2:  # the last page is always empty
             pages = [replace(pages[0], more=True)]
         for page in pages:
             self._outbox.send_durable(to, page)
@@ -787,7 +787,6 @@ class Paxos:
                 reached=positions,
                 compact_to=disk.compact_to,
                 overfull=disk.overfull,
-                can_rest=disk.full,
                 rests=disk.rests,
                 for_room=disk.for_room,
                 disk_hangs=self._timeouts.disk_hangs,

@@ -161,7 +161,7 @@ class Phase1:
             if voter not in self.complete and now >= due_at:
                 wait_s = self._timeouts.repeat_s(repeats, self.page_bytes, syncs=2)
                 self._prepare_retries[voter] = now + wait_s, repeats + 1
-                prepares.append((voter, Prepare(self.ballot, self.first_missing(voter), paged=True)))
+                prepares.append((voter, Prepare(self.ballot, self.first_missing(voter))))
         return prepares
 
     @property

@@ -87,11 +87,9 @@ class _Peer:
     full: bool = False
     compact_to: int = 0
     overfull: bool = False
-    can_rest: bool = False
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
-    knows_rewrites: bool | None = None
     accepted: Slot = NOTHING
 
 
@@ -353,8 +351,7 @@ class Leadership:
         peer.chosen = reply.chosen
         peer.probe = max(peer.probe, reply.probe)
         peer.full, peer.compact_to, peer.overfull = reply.full, reply.compact_to, reply.overfull
-        peer.can_rest, peer.rests, peer.for_room = reply.can_rest, reply.rests, reply.for_room
-        peer.disk_hangs, peer.knows_rewrites = reply.disk_hangs, reply.knows_rewrites
+        peer.rests, peer.for_room, peer.disk_hangs = reply.rests, reply.for_room, reply.disk_hangs
         if reply.full or self.has_full_peer:
             self.has_full_peer = any(peer.full for peer in self._peers.values())
         if self.reads.is_confirming:
@@ -467,11 +464,9 @@ class Leadership:
                 peer.full,
                 peer.compact_to,
                 peer.overfull,
-                peer.can_rest,
                 peer.rests,
                 peer.for_room,
                 peer.disk_hangs,
-                peer.knows_rewrites,
             )
             for node, peer in sorted(self._peers.items())
             if node != me

@@ -67,8 +67,6 @@ class Prepare:
 
     ballot: Ballot
     first: Slot
-    paged: bool = False
-    """True if the candidate wants one Promise message per Prepare. Older versions expect all at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +84,7 @@ class Promise:
     lost: tuple[LostValue, ...] = ()
     """The slots in this message's range whose accepted value is corrupt on the acceptor's disk."""
     more: bool = False
-    """True if the rest of the promise follows only after another Prepare. Older versions send all at once."""
+    """True if the rest of the promise follows only after another Prepare."""
 
     @property
     def last(self) -> Slot | None:
@@ -138,14 +136,10 @@ class Heartbeat:
     """Members with full disks that may stop storing entries, because a quorum does not need them."""
     snapshot_bytes: int = 0
     """The approximate size of a snapshot, so that a member with a full disk can tell whether it fits."""
-    takes_forwards: bool = True
-    """False if the leader's version does not support ``Forward``."""
     stalled: bool = False
     """The leader cannot commit, or its disk hangs: a majority of healthy voters may replace it."""
     overtook: bool = False
     """True if this heartbeat was sent ahead of queued entries, so the follower need not request them."""
-    knows_apps: bool = True
-    """False if the leader's version cannot decode the caller of a ``Forward`` whose role is ``app``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,16 +156,11 @@ class HeartbeatReply:
     """Requests a compaction to this revision, because history takes too much of the follower's disk."""
     overfull: bool = False
     """True if the follower's disk is too full even for deletes, which add old versions to the history."""
-    can_rest: bool = False
-    """True if the follower's disk is full and it can stop storing entries. Older versions cannot."""
     rests: bool = False
     """True if the follower has stopped storing entries because its disk is full."""
     for_room: int = 0
     """How many revisions of the compaction request ``compact_to`` are due only to low disk space."""
     disk_hangs: bool = False
-    knows_rewrites: bool = True
-    """False if the follower's version takes the retry of a rewritten offer for another offer, and
-    refuses the offers of ``journal.intake.newer``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,8 +233,6 @@ class SnapshotChunk:
     end: bytes
     """In the last chunk, the trailer that verifies the whole snapshot (``snapshots.Trailer``); else empty."""
     checksum: int
-    has_newer: bool = False
-    """The sender's ``NewerFlag``. The records do not show it once the lease has ended."""
 
 
 @dataclass(frozen=True, slots=True)

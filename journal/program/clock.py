@@ -179,6 +179,6 @@ class Clock:
 
 
 def _of_voters(offsets: dict[int, float | None], voters: set[int]) -> list[float]:
-    """Return the voters' clock offsets. An older node reports no time, and counts as agreeing with ours."""
+    """Return the voters' clock offsets. A node in this process reports no time, and agrees with ours."""
     own = time.time() - _uptime()
     return [own if base is None else base for node, base in offsets.items() if node in voters]

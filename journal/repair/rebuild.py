@@ -94,7 +94,7 @@ async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
     stored = storage.get(REBUILD)
     assert stored is not None
     [folded] = msgpack.unpackb(verify_checksum(REBUILD, stored))
-    if maintenance := maintenance_writes(storage):  # version 1.0.0 wrote the mark without them
+    if maintenance := maintenance_writes(storage):  # Data of 1.0.0: it wrote the mark without them
         await storage.write(maintenance, sync=False)
     for family in (*SPACE_FAMILIES, SPANS, SUMMARY):
         start, stop = family, family_end(family)

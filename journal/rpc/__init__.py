@@ -8,6 +8,7 @@ It has two *transports*, which speak the same gRPC: grpcio, and the built-in HTT
 * ``driver``: runs a node's main loop on asyncio. ``bridge``: runs trio and asyncio in one process.
 * ``call``: the interface between either server and the handlers.
 * ``methods``: the table of RPCs. ``errors``, ``codec``: errors and other types as protobuf (``pb``).
+* ``releases``: the refusal of nodes that are older than 1.1.0.
 * ``channels``, ``grpcio_tls``, ``core_settings``: grpcio's options, mutual TLS and start-up environment.
 """
 

@@ -68,10 +68,6 @@ class Status(IntEnum):
     UNAUTHENTICATED = 16
 
 
-class UnknownMethod(WrongCluster):
-    """The server lacks the method that was called: it is not a node, or one of an earlier release."""
-
-
 class _Row(NamedTuple):
     """The wire form of one error class, and the function that decodes it."""
 
@@ -280,7 +276,7 @@ def error_of_call(
     if status.name == Status.RESOURCE_EXHAUSTED.name:
         return InvalidRequest("message", text)
     if status.name == Status.UNIMPLEMENTED.name:
-        return UnknownMethod(f"the server at {endpoint} is not a Synod node: {text}")
+        return WrongCluster(f"the server at {endpoint} is not a Synod node: {text}")
     if status.name == Status.UNAVAILABLE.name and text.startswith(_NOT_CONNECTED):
         for marker, why in _WHY_NOT_TRUSTED.items():
             if marker in text:

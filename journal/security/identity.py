@@ -4,8 +4,7 @@ An identity is stated in its certificate. Ownership in the journal needs no look
 ids begin with its role and name, and its lease ids contain a digest of them. So every commit shows who
 offered it, and no caller can offer under another's client id or revoke another's lease.
 
-An application's identity ends in ``?GRANT`` (``grants``). Earlier releases do not know its role, so they
-treat its certificate as none, and cannot parse it in a forwarded call.
+An application's identity ends in ``?GRANT`` (``grants``).
 """
 
 from __future__ import annotations

@@ -88,8 +88,7 @@ class Token(NamedTuple):
     used_by: str = ""
     """The hash of the public key that redeemed the token. That key may retry, in case of a lost response."""
     grant: Grant | None = None
-    """An application's keys. Stored within ``role``: earlier releases reject a token with a further field,
-    and then cannot create any."""
+    """An application's keys. Stored within ``role``."""
 
     def pack(self) -> bytes:
         fields = self._asdict()

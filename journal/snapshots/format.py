@@ -24,9 +24,9 @@ from journal.storage.checksum import crc32
 from journal.types import Revision, Slot
 
 MAGIC: Final = b"SYNODSNP"
-FORMAT: Final = 1
-FORMAT_NEWER: Final = 2
-"""The same layout, with leases that version 1.0 cannot handle (``journal.intake.newer``), so it refuses."""
+FORMAT: Final = 2
+"""The format that is written. Format 1 has the same layout; 2 keeps release 1.0.0 from restoring leases that
+it cannot handle."""
 KIND_HEADER: Final = 1
 KIND_RECORDS: Final = 2
 KIND_END: Final = 3
@@ -63,7 +63,7 @@ class Header(NamedTuple):
             header = Header(*msgpack.unpackb(data))
         except (ValueError, TypeError) as error:
             raise ProtocolViolation(f"the header of a snapshot does not decode: {error}") from error
-        if header.format not in (FORMAT, FORMAT_NEWER):
+        if header.format not in (1, FORMAT):
             raise ProtocolViolation(f"it has format {header.format}; this version reads formats 1 and 2")
         return header
 

@@ -13,7 +13,6 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -27,7 +26,7 @@ from journal.paxos.membership import Membership
 from journal.repair.old_copies import old_copies
 from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
 from journal.snapshots.file import SnapshotWriter
-from journal.snapshots.format import FORMAT, FORMAT_NEWER, Header
+from journal.snapshots.format import FORMAT, Header
 from journal.snapshots.records import Trailer, unpack_records
 from journal.snapshots.serve import Source
 from journal.snapshots.survivors import Survivor, could_agree_without, furthest, recover_suffix
@@ -206,8 +205,7 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
     best = opened[survivors.index(furthest(survivors))]
     first = best.identity.first
     assert first is not None
-    storage = best.storage
-    identity = replace(best.identity, has_newer=any(member.identity.has_newer for member in opened))
+    storage, identity = best.storage, best.identity
     try:
         try:
             last_ms = await _fold_accepted(best, survivors)
@@ -272,7 +270,7 @@ async def _write(
     if state is None:
         raise DataFolderError("none of the directories holds a state: nothing was ever committed there")
     header = Header(
-        FORMAT_NEWER if identity.has_newer else FORMAT,
+        FORMAT,
         identity.cluster,
         identity.node,
         state.applied,

@@ -44,7 +44,7 @@ from journal.model.witness import MARKED_AT_MAX, marked_at, new_mark
 from journal.paxos.membership import Member, Membership
 from journal.security.exposure_file import record_exposure
 from journal.snapshots.file import reading
-from journal.snapshots.format import FORMAT_NEWER, Header, predates_1_1, read_end
+from journal.snapshots.format import Header, predates_1_1, read_end
 from journal.snapshots.origin import Origin, write_origin
 from journal.space import Space
 from journal.space.record import ABSENT, succeed
@@ -52,7 +52,6 @@ from journal.storage import Storage, Write
 from journal.storage.identity import open_folder
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.log import trimmed_write
-from journal.storage.newer import newer_writes
 from journal.storage.records import (
     BINDING,
     CURRENT,
@@ -146,8 +145,6 @@ async def restore(
                     scratch = partial.with_name(f".{path.name}.scratch")
                     await _copy_at_revision(file, storage, revision, raise_by, scratch)
                     await _put(storage, puts or {}, Revision(revision + raise_by))
-                if header.format == FORMAT_NEWER:
-                    await storage.write(newer_writes(storage), sync=True)
                 if is_presence is not None:
                     await _expire(storage, is_presence)
                 if check is not None and node == min(folders):

@@ -7,8 +7,8 @@ are the only places where the node uses threads.
 
 * ``records``, ``checksum``: key families and value checksums (see ``docs/reference/storage-format.md``).
 * ``log``: the acceptor's promise and accepted values. ``state``: the key space's applied slot and revision.
-* ``identity``, ``peers``, ``positions``, ``relocation``, ``newer``: the data directory's owner and format,
-  and its records of peers.
+* ``identity``, ``peers``, ``positions``, ``relocation``: the data directory's owner and format, and its
+  records of peers.
 * ``mark``, ``holes``: detection of a truncated or partly zeroed LevelDB log.
 * ``ballast``, ``sizing``, ``usage``: disk space management.
 """

@@ -25,18 +25,15 @@ from journal.errors import DataFolderError, DataLost, ProtocolViolation, RecordD
 from journal.paxos.membership import Membership
 from journal.storage import Storage, Write
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.newer import FORMAT_NEWER
 from journal.storage.peers import INCARNATION_BYTES
 from journal.storage.records import IDENTITY, STARTS, SWEPT, verify_checksum, with_checksum
 from journal.types import NodeId
 from journal.util.files import exists, sync_path
 from journal.util.lazy import dataclass
 
-FORMAT = 1
-"""The data directory's format version. A directory with an unknown format is left untouched."""
-FORMAT_MARKED = 2
-"""The format of a directory restored under its old cluster id (``Identity.mark``). Older versions would
-ignore that field, so they must reject the directory."""
+FORMAT = 3
+"""The data directory's format version. A directory with an unknown format is left untouched. Formats 1 and 2
+have the same layout, but releases before 1.1.0 open them, and would misread what a node may store now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +55,8 @@ class Identity:
     to_vote: bool = False
     """True if the node that this one replaced (``stands_for``) was a voter."""
     mark: str = ""
-    has_newer: bool = False
-    """True once the directory has held an offer of ``journal.intake.newer``, or its lease."""
+    format: int = FORMAT
+    """The format as stored. ``claim`` raises it to ``FORMAT``."""
 
 
 async def open_folder(
@@ -77,8 +74,8 @@ async def open_folder(
     """Open and lock the data directory of ``node`` in ``cluster``.
 
     With ``create``, a missing or empty directory is initialized with ``first``, ``joins``, ``stands_for``,
-    ``to_vote`` and ``mark`` (see ``Identity``). A directory that already belongs to this node is opened
-    unchanged, so that an interrupted first start can be retried.
+    ``to_vote`` and ``mark`` (see ``Identity``). A directory that already belongs to this node keeps its
+    identity, so that an interrupted first start can be retried.
     Raises ``DataFolderError``, ``RecordDamaged`` or ``StorageFailed``.
     """
     path = Path(path)
@@ -143,9 +140,12 @@ async def claim(
     if identity.node != node and not (stands_for and identity.stands_for == stands_for):
         replacing = f" (replacing node {identity.stands_for})" if identity.stands_for else ""
         raise DataFolderError(f"{name} belongs to node {identity.node}{replacing}, not to node {node}")
-    if not identity.incarnation:  # created by an older version: peers have not recorded one yet
+    stored = identity
+    if not identity.incarnation:  # Data from before 0.1.0: peers have not recorded one yet
         incarnation = secrets.token_bytes(INCARNATION_BYTES)
         identity = replace(identity, incarnation=incarnation, first=identity.first or first)
+    identity = replace(identity, format=FORMAT)
+    if identity != stored:
         await _write(storage, identity)
     return identity
 
@@ -158,8 +158,8 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
     try:
         fields: dict[str, Any] = msgpack.unpackb(verify_checksum(IDENTITY, raw))
         version = fields["format"]
-        if version not in (FORMAT, FORMAT_MARKED, FORMAT_NEWER):
-            raise DataFolderError(f"{name} has format {version}; this version reads up to {FORMAT_NEWER}")
+        if version not in (1, 2, FORMAT):
+            raise DataFolderError(f"{name} has format {version}; this version reads up to {FORMAT}")
         first = fields.get("first")
         return Identity(
             fields["cluster"],
@@ -170,7 +170,7 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
             fields.get("stands_for"),
             fields.get("to_vote", False),
             fields.get("mark", ""),
-            version == FORMAT_NEWER,
+            version,
         )
     except (ValueError, TypeError, KeyError, ProtocolViolation) as error:
         raise RecordDamaged(IDENTITY, f"{name}: the identity does not decode: {error}") from error
@@ -197,9 +197,7 @@ def identity_write(identity: Identity) -> Write:
     if identity.stands_for:
         fields |= {"stands_for": identity.stands_for, "to_vote": identity.to_vote}
     if identity.mark:
-        fields |= {"format": FORMAT_MARKED, "mark": identity.mark}
-    if identity.has_newer:
-        fields["format"] = FORMAT_NEWER
+        fields["mark"] = identity.mark
     if identity.first is not None:
         fields["first"] = identity.first.pack()
     return IDENTITY, with_checksum(IDENTITY, msgpack.packb(fields))

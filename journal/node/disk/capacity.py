@@ -247,9 +247,7 @@ class DiskSpace:
 
     def _alive(self, now: float) -> dict[NodeId, PeerProgress]:
         disk, progress = self._core.disk_state, self._core.peers_progress
-        own = PeerProgress(
-            self._core.chosen, now, disk.full, disk.compact_to, can_rest=True, for_room=disk.for_room
-        )
+        own = PeerProgress(self._core.chosen, now, disk.full, disk.compact_to, for_room=disk.for_room)
         return {**{peer: progress[peer] for peer in self._leader_state.alive(now)}, self._config.node: own}
 
     def plan(self, now: float) -> Plan:

@@ -67,11 +67,9 @@ def plan(
         if not alive[node].chosen or alive[node].chosen + lag_slots_max >= highest_chosen
     }
     if is_quorum(working, voters):
-        # A node of an older version cannot stop storing entries, so its disk would run out.
-        older = next((node for node in full_voters if not alive[node].can_rest), None)
         if leader in full:
-            return Plan(leader, others, hands_over=older is None, is_temporary=older is None)
-        return Plan(older, others)
+            return Plan(leader, others, hands_over=True, is_temporary=True)
+        return Plan(None, others)
     # Only offers that free space are admitted now, and full nodes must store them. Resting nodes would have
     # to catch up first, so recall only as many as a quorum needs.
     working.update(node for node in full if not alive[node].rests)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
@@ -11,7 +10,6 @@ import trio
 
 from journal.errors import DiskFull, JournalError, RecordDamaged, Unavailable
 from journal.node.config import Environment
-from journal.node.disk.newer_flag import NewerFlag
 from journal.node.disk.recovery import RecoveredState
 from journal.node.disk.writer import Writer
 from journal.node.fold.folding import Folding
@@ -19,7 +17,7 @@ from journal.node.fold.tails import TailHub
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Envelope, Message, SnapshotAsk, SnapshotChunk, SnapshotRefused, Trimmed
 from journal.snapshots.catchup import CatchUp
-from journal.snapshots.format import FORMAT, FORMAT_NEWER, Header
+from journal.snapshots.format import FORMAT, Header
 from journal.snapshots.install import has_room_to_install
 from journal.snapshots.records import Trailer
 from journal.snapshots.serve import Server, SnapshotPart
@@ -55,7 +53,6 @@ class SnapshotHost:
         tails: TailHub,
         writer: Writer,
         folding: Folding,
-        newer: NewerFlag,
         node: Host,
     ) -> None:
         """``membership``: the cluster's initial membership."""
@@ -67,7 +64,6 @@ class SnapshotHost:
         self._tails = tails
         self._writer = writer
         self._folding = folding
-        self._newer = newer
         self._node = node
         self._counters = env.counters
         self._clock = env.clock
@@ -116,8 +112,6 @@ class SnapshotHost:
             self.catch_up.on_trimmed(sender, message, now)
         elif isinstance(message, SnapshotChunk):
             self._counters.snapshot_received_bytes += len(message.records)
-            if message.has_newer:
-                self._newer.set()
             self.catch_up.on_chunk(sender, message, now)
         elif isinstance(message, SnapshotRefused):
             self.catch_up.on_refused(sender, message, now)
@@ -130,7 +124,6 @@ class SnapshotHost:
     ) -> None:
         if isinstance(answer, SnapshotChunk):
             self._counters.snapshot_sent_bytes += len(answer.records)
-            answer = replace(answer, has_newer=self._newer.is_set)
         self._node.send_to(peer, answer)
 
     # -- reading ----------------------------------------------------------------------
@@ -199,7 +192,7 @@ class SnapshotHost:
             return
         assert state is not None
         header = Header(
-            FORMAT_NEWER if self._newer.is_set else FORMAT,
+            FORMAT,
             self._config.cluster,
             self._config.node,
             state.applied,
@@ -255,7 +248,6 @@ class SnapshotHost:
         self._counters.snapshots_installed += 1
         self._folding.installed(end.slot)
         self._space.reload(self._storage)
-        self._newer.check_leases(self._space.leases)
         self._tails.reload(self._log_store)
         self._writer.flushed = self._writer.durable = self._space.applied
         if self._reading is not None:

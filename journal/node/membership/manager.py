@@ -8,9 +8,7 @@ from math import inf
 
 from journal.entries import NOOP, pack_membership
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Unavailable, Unfinished
-from journal.intake.newer import learner_refusal
 from journal.node.config import Environment
-from journal.node.disk.newer_flag import NewerFlag
 from journal.node.membership.leader_state import LeaderState
 from journal.node.membership.pending_change import PendingChange, is_settled
 from journal.node.requests.commands import CommandReply
@@ -32,15 +30,12 @@ Command = Callable[[bytes, CommandReply], None]
 class MembershipManager:
     """Runs at most one membership change and one leadership transfer at a time."""
 
-    def __init__(
-        self, env: Environment, core: Paxos, leader_state: LeaderState, newer: NewerFlag, command: Command
-    ) -> None:
+    def __init__(self, env: Environment, core: Paxos, leader_state: LeaderState, command: Command) -> None:
         self.handed_to: NodeId | None = None
         """Target of the leadership transfer that was started for a graceful stop."""
         self._config = env.config
         self._core = core
         self._leader_state = leader_state
-        self._newer = newer
         self._clock = env.clock
         self._command = command
         self._logger = env.log
@@ -166,10 +161,6 @@ class MembershipManager:
             reply(revision)
         pending = self._change
         if pending is None:
-            return
-        if self._newer.is_set and pending.promotes_older(self._core.peers_progress):
-            self._change = None
-            pending.reply(learner_refusal(pending.change.node))
             return
         objection = pending.objection(
             self._config.node,

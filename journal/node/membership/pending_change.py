@@ -59,11 +59,6 @@ class PendingChange:
             return f"the majority would be lost: the disk of node {unable[0]} {fault}"
         return ""
 
-    def promotes_older(self, progress: Mapping[NodeId, PeerProgress]) -> bool:
-        """Return whether the change promotes a node that has since responded as version 1.0 or earlier."""
-        peer = progress.get(self.change.node) if isinstance(self.change, Promote) else None
-        return peer is not None and peer.last_heard > self.asked and peer.knows_rewrites is False
-
     def objection_to_disks(self, stored: set[NodeId]) -> str:
         """Return why the change is unsafe, unless the nodes that just ``stored`` an entry are a quorum."""
         if is_quorum(stored, self.after.voter_ids):

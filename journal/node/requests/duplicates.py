@@ -22,11 +22,7 @@ OffersAt = Callable[[Iterable[int]], Mapping[int, Any]]
 
 @dataclass(frozen=True, slots=True)
 class ComparingReply:
-    """Passes the verdicts of the batch ``data`` on to ``reply``, once they are ``compared``.
-
-    The leader rewrites such a batch's offers (``intake.rewrites``) only once all members are upgraded. A
-    retry might otherwise reach a leader of release 1.0.0, which would report an applied offer as not applied.
-    """
+    """Passes the verdicts of the batch ``data`` on to ``reply``, once they are ``compared``."""
 
     data: bytes
     reply: Reply

@@ -65,16 +65,11 @@ CHEAP_BYTES = 4096
 EXPRESS_BYTES_MAX, ENVELOPE_BYTES = 48 * 1024, 256
 """Byte limit on unanswered calls forwarded at the priority of votes, and the overhead charged per call."""
 PROBE = 0
-"""The sequence number that marks a query "was my call lost?". A 1.0.0 leader ignores such queries; the call
-is then resent later."""
+"""The sequence number that marks a query "was my call lost?"."""
 DEPOSED_LEADER_WAIT_S = 1.0
 """Time to wait for a deposed leader's response to a call that cannot be retried."""
 STARTS_MAX = 1_000
 """Maximum number of sender processes whose sequence numbers a leader tracks, to drop duplicate calls."""
-LEADER_PREDATES_APPS = (
-    "the leader has version 1.0 or earlier, which does not know the role app: upgrade it, or let a newer node"
-    " lead (`synod transfer-leader NODE`)"
-)
 _UINT_BYTES = {0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9}
 """The lengths of msgpack's larger integers, by their first byte."""
 
@@ -122,9 +117,6 @@ class Forwarder:
         self._core, self._space, self._leader_state, self._start = core, space, leader_state, start
         self._heard = Ballot.ZERO
         """Highest ballot seen in a heartbeat."""
-        self._leader_is_legacy = False
-        """True if the sender of the highest-ballot heartbeat runs a version without forwarding."""
-        self._leader_knows_apps = True
         self._target: Ballot | None = None
         """Ballot of the leader to which the calls in ``_sent`` were sent."""
         self._number = self._bytes = self._count = self._express_bytes = 0
@@ -143,12 +135,8 @@ class Forwarder:
         return self._count
 
     def add(self, call: Call) -> None:
-        """Queue a call. Raises ``NotLeader``, ``OfferInvalid``, ``PermissionDenied`` or ``Overloaded``, or
-        replies later."""
-        if self._is_unknown_to_leader(call.caller):
-            raise PermissionDenied(LEADER_PREDATES_APPS)
-        needs_leader = self._leader is None and call.kind not in SUBMITS
-        if needs_leader or self._follows_legacy_leader:
+        """Queue a call. Raises ``NotLeader``, ``OfferInvalid`` or ``Overloaded``, or replies later."""
+        if self._leader is None and call.kind not in SUBMITS:
             raise self._leader_state.leader_error()
         argument = leader_calls.pack_argument(call)
         if len(argument) > self._batch_bytes_max:
@@ -205,24 +193,12 @@ class Forwarder:
         return number in self._sent and self._sent[number].call.kind is Kind.KEEP_ALIVES
 
     def heard(self, heartbeat: Heartbeat) -> None:
-        if heartbeat.ballot >= self._heard:
-            self._heard, self._leader_is_legacy = heartbeat.ballot, not heartbeat.takes_forwards
-            self._leader_knows_apps = heartbeat.knows_apps
-
-    def _is_unknown_to_leader(self, caller: Caller | None) -> bool:
-        """Return whether ``caller`` is an application whose calls the leader would drop as malformed."""
-        if self._leader_knows_apps or self._core.leader != self._heard.node:
-            return False
-        return bool(caller and caller.identity and caller.identity.grant is not None)
-
-    @property
-    def _follows_legacy_leader(self) -> bool:
-        return self._leader_is_legacy and self._core.leader == self._heard.node
+        self._heard = max(self._heard, heartbeat.ballot)
 
     @property
     def _leader(self) -> Ballot | None:
-        """The ballot of the leader to send calls to; None if no leader that accepts them is known."""
-        return self._heard if self._core.leader == self._heard.node and not self._leader_is_legacy else None
+        """The ballot of the leader to send calls to; None if no leader is known."""
+        return self._heard if self._core.leader == self._heard.node else None
 
     def work(self, now: float, serve: Serve) -> None:
         """Send queued calls if a leader is known, and release results whose slots are folded."""
@@ -240,9 +216,7 @@ class Forwarder:
         elif leader is not None:
             unsent, self._unsent = self._unsent, deque()
             for pending in unsent:
-                if self._is_unknown_to_leader(pending.call.caller):
-                    self._finish(pending, PermissionDenied(LEADER_PREDATES_APPS))
-                elif pending.refused_by == leader:  # it is transferring leadership
+                if pending.refused_by == leader:  # it is transferring leadership
                     self._unsent.append(pending)
                 else:
                     self._send(pending, leader, now)
@@ -359,9 +333,7 @@ class Forwarder:
                 pending.stuck_since = min(pending.stuck_since, now)
             else:
                 pending.stuck_since = inf
-            timeout_s = (
-                0.0 if pending.call.kind in LEASE_CALLS or self._follows_legacy_leader else LEADER_WAIT_S
-            )
+            timeout_s = 0.0 if pending.call.kind in LEASE_CALLS else LEADER_WAIT_S
             if now >= min(pending.deadline, pending.stuck_since + timeout_s):
                 self._finish(pending, self._leader_state.leader_error())
             else:

@@ -34,6 +34,7 @@ from journal.rpc.errors import error_of_call
 from journal.rpc.grpcio_tls import client_files, open_channel
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.releases import check_status
 from journal.security.access import Access
 from journal.security.credentials import Credentials, PemFiles
 from journal.util.endpoints import parse_endpoint
@@ -189,6 +190,7 @@ class GrpcConnection(Requests):
                 await self._side.run(self._replace_channel, files)
         if not self._is_verified:
             status = await self._run(self._ask, methods.STATUS, pb.StatusRequest())
+            check_status(status, self._endpoint)
             self._pin.observe(status.cluster, status.history)
             self._is_verified = True
 

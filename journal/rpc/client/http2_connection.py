@@ -1,6 +1,6 @@
 """``journal.connection`` implemented over the built-in HTTP/2, with or without TLS.
 
-All calls to a node share one connection. Nodes of every release and either transport accept this client.
+All calls to a node share one connection. Nodes of either transport accept this client.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.releases import check_status
 from journal.security.access import Access
 from journal.security.credentials import Credentials
 from journal.util.endpoints import host_of, parse_endpoint
@@ -154,6 +155,7 @@ class MainPortLink(Link):
             opened = await self._open_socket(tcp_connected)
             try:
                 status = await self._status_at(opened)
+                check_status(status, self._endpoint)
                 self._pin.observe(status.cluster, status.history)
                 self._headers.clear()
             except BaseException:

@@ -21,9 +21,8 @@ from journal.paxos.changes import AddLearner, MemberChange, Move, Promote
 from journal.rpc import methods
 from journal.rpc.channels import CLIENT_MESSAGE_BYTES_MAX
 from journal.rpc.client.replies import members_of, record_of, status_of
-from journal.rpc.client.streamed import page_of
 from journal.rpc.codec import unpack_verdict
-from journal.rpc.errors import UnknownMethod, unpack_error
+from journal.rpc.errors import unpack_error
 from journal.rpc.methods import Method
 from journal.rpc.pb import admin_pb2, vault_pb2
 from journal.rpc.pb import journal_pb2 as pb
@@ -119,12 +118,8 @@ class Requests(ABC):
             reverse=reverse,
         )
         page = Page()
-        try:
-            last = await self._scan_in_parts(request, page)
-        except UnknownMethod:  # a node of an earlier release
-            last = await self._call(methods.SCAN, request)
-            page.extend(page_of(last))
-        if reverse and not last.reverse:
+        last = await self._scan_in_parts(request, page)
+        if reverse and not last.reverse:  # Upgrade from 1.1.0: it ignores ``reverse``
             raise Unavailable(f"{self.endpoint} runs a release that cannot scan backwards: upgrade that node")
         return ScanReply(Revision(last.revision), page, last.next if last.HasField("next") else None)
 

@@ -11,7 +11,6 @@ from journal.commits import Change, Commit
 from journal.connection import TailMessage
 from journal.errors import ProtocolViolation, Unavailable
 from journal.pages import Page
-from journal.rpc.client.replies import present
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.types import Revision
@@ -52,10 +51,5 @@ def _unpack_commits(packed: bytes) -> list[Commit]:
 
 
 def page_of(reply: pb.ScanReply) -> Page:
-    """Return the records of a scan response, in either the columnar or the per-record form."""
-    if columns := reply.columns:
-        return Page.unpack(columns)
-    page = Page()
-    for record in reply.records:
-        page.append(record.key, present(record))
-    return page
+    """Return the records of a scan response, which was requested in columns."""
+    return Page.unpack(reply.columns) if reply.columns else Page()

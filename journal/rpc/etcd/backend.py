@@ -206,7 +206,7 @@ class Backend:
         self._check_lease_limits(offer)
         verdict = await self._offers.submit(offer, caller)
         if isinstance(verdict, Rejected) and verdict.field == "FOLD_LEASE_KEYS_MAX":
-            # Only now, because members of earlier versions refuse this.
+            # Only now, because it adds a mutation, and few leases have so many keys.
             mutations = LeaseGrant(1, MORE_KEYS), *offer.mutations
             verdict = await self._offers.submit(offer._replace(mutations=mutations), caller)
         if isinstance(verdict, Expired):

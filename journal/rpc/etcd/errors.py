@@ -5,8 +5,6 @@ from __future__ import annotations
 from enum import Enum
 
 from journal import errors
-from journal.intake import newer
-from journal.node.requests.forwarding import LEADER_PREDATES_APPS
 from journal.rpc.call import CallFailed
 from journal.rpc.errors import Status
 
@@ -60,12 +58,8 @@ _ETCD_ERRORS: tuple[tuple[type[errors.JournalError], Error], ...] = (
 
 def translated(error: errors.JournalError) -> CallFailed:
     """Convert a journal error to the error that etcd would report."""
-    if isinstance(error, errors.OfferInvalid) and error.where.endswith((".lease", ".ttl_ms")):
-        return CallFailed(Status.FAILED_PRECONDITION, f"synod: {newer.WHY}")  # from a leader of any version
     if isinstance(error, errors.OfferInvalid):  # requests are checked, so only a node's own limits are left
         return (Error.TOO_MANY_OPERATIONS if "operations" in error.why else Error.TOO_LARGE).failure()
-    if isinstance(error, errors.PermissionDenied) and str(error) == LEADER_PREDATES_APPS:
-        return CallFailed(Status.FAILED_PRECONDITION, f"synod: {error}")
     if isinstance(error, errors.InvalidRequest):
         return invalid(str(error))
     return next((etcds for kind, etcds in _ETCD_ERRORS if isinstance(error, kind)), Error.TIMED_OUT).failure()

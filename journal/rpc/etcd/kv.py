@@ -69,7 +69,7 @@ class Kv:
                     raise
                 offer = None
             if offer is not None:
-                # Only every other try, because a leader of an earlier release rejects each deferred offer.
+                # Only every other try, because a deferred offer always fails if it compares a large range.
                 may_defer = conflicts >= PLAIN_TRIES and (conflicts - PLAIN_TRIES) % 2 == 0
                 if may_defer and (deferred := plan.deferred_offer):
                     verdict = await backend.commit_deferred(deferred, offer, caller, began)

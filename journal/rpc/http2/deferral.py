@@ -1,7 +1,7 @@
 """Deferral of TLS handshakes: a busy node asks a client to retry later, before any cryptography. PURE.
 
 A client that can wait lists ``DEFERRABLE`` among the protocols (ALPN) of its ClientHello. No server selects
-it, and nodes of earlier releases ignore it. A busy node responds with a TLS alert, followed by the delay.
+it. A busy node responds with a TLS alert, followed by the delay.
 Nothing authenticates that response, so the client bounds the delay.
 """
 

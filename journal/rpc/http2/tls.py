@@ -1,6 +1,6 @@
 """TLS on memory buffers, for servers and clients. No I/O.
 
-A node of an earlier release has no TLS. A client detects that when the node's first byte does not begin a TLS
+A node without an identity has no TLS. A client detects that when the node's first byte does not begin a TLS
 record, or when the node closes the connection in response to the ClientHello.
 """
 

@@ -1,4 +1,9 @@
-"""Conversion of the messages between nodes to and from protobuf."""
+"""Conversion of the messages between nodes to and from protobuf.
+
+``paged``, ``knows_apps`` and ``knows_rewrites`` are always set, since a peer is refused without them
+(``journal.rpc.releases``). Upgrade from 1.1.0: it also reads ``takes_forwards``, ``can_rest`` and
+``has_newer``, which this release only sends.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +16,7 @@ from journal.errors import ProtocolViolation
 from journal.paxos import messages
 from journal.rpc.errors import pack_error, unpack_error
 from journal.rpc.pb import paxos_pb2 as px
+from journal.rpc.releases import check_message
 from journal.types import Ballot, NodeId, Slot
 
 _START = re.compile(r"[0-9a-f]{1,16}", re.ASCII)
@@ -79,7 +85,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
             accepted.ballot.CopyFrom(_ballot(message.ballot))
             accepted.slots.extend(message.slots)
             return envelope
-        case messages.Heartbeat(ballot, chosen, probe, reached, excused, snapshot_bytes, takes_forwards):
+        case messages.Heartbeat(ballot, chosen, probe, reached, excused, snapshot_bytes):
             return px.Envelope(
                 heartbeat=px.Heartbeat(
                     ballot=_ballot(ballot),
@@ -88,10 +94,10 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     reached=_positions(reached),
                     excused=excused,
                     snapshot_bytes=snapshot_bytes,
-                    takes_forwards=takes_forwards,
+                    takes_forwards=True,
                     stalled=message.stalled,
                     overtook=message.overtook,
-                    knows_apps=message.knows_apps,
+                    knows_apps=True,
                 )
             )
         case messages.Forward(ballot, start, number, kind, argument, caller):
@@ -117,7 +123,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                 )
             )
         case messages.HeartbeatReply(
-            ballot, probe, chosen, full, reached, compact_to, overfull, can_rest, rests, for_room
+            ballot, probe, chosen, full, reached, compact_to, overfull, rests, for_room
         ):
             return px.Envelope(
                 heartbeat_reply=px.HeartbeatReply(
@@ -128,11 +134,11 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     reached=_positions(reached),
                     compact_to=compact_to,
                     overfull=overfull,
-                    can_rest=can_rest,
+                    can_rest=full,
                     rests=rests,
                     for_room=for_room,
                     disk_hangs=message.disk_hangs,
-                    knows_rewrites=message.knows_rewrites,
+                    knows_rewrites=True,
                 )
             )
         case messages.PreVote(ballot, chosen):
@@ -144,7 +150,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                 )
             )
         case messages.Prepare(ballot, first):
-            return px.Envelope(prepare=px.Prepare(ballot=_ballot(ballot), first=first, paged=message.paged))
+            return px.Envelope(prepare=px.Prepare(ballot=_ballot(ballot), first=first, paged=True))
         case messages.Promise(ballot, first, chosen, accepted, lost):
             return px.Envelope(
                 promise=px.Promise(
@@ -176,10 +182,10 @@ def pack_message(message: messages.Message) -> px.Envelope:
             return px.Envelope(trimmed=px.Trimmed(first=first, chosen=chosen))
         case messages.SnapshotAsk(view, after):
             return px.Envelope(snapshot_ask=px.SnapshotAsk(view=view, after=after))
-        case messages.SnapshotChunk(view, after, records, end, checksum, has_newer):
+        case messages.SnapshotChunk(view, after, records, end, checksum):
             return px.Envelope(
                 snapshot_chunk=px.SnapshotChunk(
-                    view=view, after=after, records=records, end=end, checksum=checksum, has_newer=has_newer
+                    view=view, after=after, records=records, end=end, checksum=checksum, has_newer=True
                 )
             )
         case messages.SnapshotRefused(view, is_gone, reason):
@@ -198,10 +204,8 @@ _DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
         _unpack_positions(m.reached),
         tuple(map(NodeId, m.excused)),
         m.snapshot_bytes,
-        m.takes_forwards,
         m.stalled,
         m.overtook,
-        m.knows_apps,
     ),
     "forward": lambda m: messages.Forward(
         _unpack_ballot(m.ballot), m.start, m.number, m.kind, m.argument, m.caller
@@ -222,17 +226,15 @@ _DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
         _unpack_positions(m.reached),
         m.compact_to,
         m.overfull,
-        m.can_rest,
         m.rests,
         m.for_room,
         m.disk_hangs,
-        m.knows_rewrites,
     ),
     "pre_vote": lambda m: messages.PreVote(_unpack_ballot(m.ballot), Slot(m.chosen)),
     "pre_vote_reply": lambda m: messages.PreVoteReply(
         _unpack_ballot(m.ballot), m.granted, _unpack_ballot(m.promised), Slot(m.chosen)
     ),
-    "prepare": lambda m: messages.Prepare(_unpack_ballot(m.ballot), Slot(m.first), m.paged),
+    "prepare": lambda m: messages.Prepare(_unpack_ballot(m.ballot), Slot(m.first)),
     "promise": lambda m: messages.Promise(
         _unpack_ballot(m.ballot),
         Slot(m.first),
@@ -253,16 +255,16 @@ _DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
     "shown": lambda m: messages.Shown(_unpack_values(m.entries)),
     "trimmed": lambda m: messages.Trimmed(Slot(m.first), Slot(m.chosen)),
     "snapshot_ask": lambda m: messages.SnapshotAsk(m.view, m.after),
-    "snapshot_chunk": lambda m: messages.SnapshotChunk(
-        m.view, m.after, m.records, m.end, m.checksum, m.has_newer
-    ),
+    "snapshot_chunk": lambda m: messages.SnapshotChunk(m.view, m.after, m.records, m.end, m.checksum),
     "snapshot_refused": lambda m: messages.SnapshotRefused(m.view, m.gone, m.reason),
 }
 
 
 def unpack_message(envelope: px.Envelope, sender: NodeId, to: NodeId) -> messages.Envelope:
-    """Invert ``pack_message``, adding sender and receiver. Raises ``ProtocolViolation``."""
+    """Invert ``pack_message``, adding sender and receiver. Raises ``ProtocolViolation``, or ``WrongCluster``
+    if the sender's release is too old."""
     kind = envelope.WhichOneof("message")
     if kind is None:
         raise ProtocolViolation(f"node {sender} sent an envelope without a known message")
+    check_message(envelope, kind, sender)
     return messages.Envelope(sender, to, _DECODERS[kind](getattr(envelope, kind)))

@@ -29,8 +29,8 @@ class IncomingStream:
     async def receive_by(self, call: Call, answer: Iterable[tuple[str, str]]) -> None:
         """Accept ``call`` with the metadata ``answer``, then deliver its messages until it is cancelled.
 
-        Raises ``ProtocolViolation`` if the stream cannot be decoded, or the error passed to ``end``.
-        A peer that disconnects cancels the call.
+        Raises ``ProtocolViolation`` if the stream cannot be decoded, or the error that ``deliver`` raised or
+        that was passed to ``end``. A peer that disconnects cancels the call.
         """
         call.accept(self._take_bytes, lambda: None, answer)
         await self._ended
@@ -54,7 +54,7 @@ class IncomingStream:
             self._take(px.Parcel.FromString(data))
         except DecodeError:
             self.end(ProtocolViolation(f"node {self._sender} sent a message that does not decode"))
-        except Exception as error:  # a bug, which the caller of ``receive_by`` logs
+        except Exception as error:  # a refusal, or a bug, which the caller of ``receive_by`` logs
             self.end(error)
 
     def _take(self, parcel: px.Parcel) -> None:

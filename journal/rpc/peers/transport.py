@@ -9,7 +9,8 @@ stream, and control messages overtake entries. Nothing here blocks or grows with
 
 * ``send`` appends to a queue of at most ``peer_queue_bytes_max`` and drops what does not fit (``link``);
 * a restarted peer is reconnected within a second (``channels``); one that rejects this
-  node (wrong cluster, wrong window) is retried every few seconds, and logged once.
+  node (wrong cluster, wrong window) is retried every few seconds, and logged once;
+* the stream from a peer whose release is too old is ended with that reason (``journal.rpc.releases``).
 
 Both ends of a stream send their *incarnation* (the random id of their data directory), and no message passes
 until each end's ``Registry`` has verified the other's (``node.membership.incarnations``). The response also
@@ -22,10 +23,12 @@ All of it runs on asyncio, in the node's own thread.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Protocol
+from dataclasses import replace
+from typing import NamedTuple, Protocol
 
 from structlog.typing import FilteringBoundLogger
 
@@ -53,6 +56,14 @@ MD_REACHED = "synod-reached"
 """Metadata key: how many batches the receiver has fsynced, as the sender knows (``repair.old_copies``)."""
 CALLERS_MAX = 64
 """Cap on the nodes that this one dials back because they called it; far above the membership limit."""
+TOO_OLD_S = 1.0
+"""How long new streams are rejected after one has shown that a peer's release is too old. grpcio loses the
+reason if a stream ends during a write, and the peer then reconnects at once."""
+
+
+class _TooOld(NamedTuple):
+    why: str
+    rejected_until: float
 
 
 class Registry(Protocol):
@@ -125,6 +136,8 @@ class GrpcTransport:
         self._links: dict[NodeId, Link] = {}
         self._incoming: dict[NodeId, IncomingStream] = {}
         self._pings: dict[NodeId, PeerPings] = {}
+        self._too_old: dict[NodeId, _TooOld] = {}
+        """The peers whose latest parcel was refused because of their release."""
         self._packed: deque[tuple[Message, bytes]] = deque(maxlen=_PACKED_KEPT_MAX)
         self._closed = False
 
@@ -171,6 +184,7 @@ class GrpcTransport:
         for node, link in list(self._links.items()):
             if not link.can_keep(desired.get(node, ())):
                 del self._links[node]
+                self._too_old.pop(node, None)
                 link.close()
         if self._closed:
             return
@@ -191,7 +205,10 @@ class GrpcTransport:
 
     def links(self) -> dict[NodeId, LinkStatus]:
         """Return the status of the stream to each peer, for monitoring."""
-        return {node: link.status() for node, link in self._links.items()}
+        links = {node: link.status() for node, link in self._links.items()}
+        for node in links.keys() & self._too_old.keys():
+            links[node] = replace(links[node], connected=False, why=self._too_old[node].why, is_too_old=True)
+        return links
 
     def pings(self, node: NodeId) -> PeerPings:
         pings = self._pings.get(node)
@@ -317,6 +334,9 @@ class GrpcTransport:
             raise WrongCluster(f"node {sender} is this node itself")
         if caller.is_tls and not is_node(caller.identity, int(sender)):
             raise PermissionDenied(f"{caller} may not act as node {int(sender)}")
+        too_old = self._too_old.get(NodeId(int(sender)))
+        if too_old is not None and time.monotonic() < too_old.rejected_until:
+            raise WrongCluster(too_old.why)
         return NodeId(int(sender))
 
     @contextmanager
@@ -343,20 +363,29 @@ class GrpcTransport:
                     self._update_links()
 
     def _receive_parcel(self, sender: NodeId, parcel: px.Parcel) -> None:
+        """Deliver a parcel's messages. Raises ``WrongCluster`` instead if the sender's release is too old."""
+        try:
+            envelopes = self._unpack(sender, parcel)
+        except WrongCluster as refusal:
+            if sender not in self._too_old:
+                self._log.error("peer.too_old", peer=sender, reason=str(refusal))
+            if sender in self._links:
+                self._too_old[sender] = _TooOld(str(refusal), time.monotonic() + TOO_OLD_S)
+            raise
+        self._too_old.pop(sender, None)
         link = self._links.get(sender)
         if link is not None and self.pings(sender).heard(parcel):
             link.wake()
-        if parcel.envelopes:
-            self._deliver_parcel(sender, parcel)
+        if (deliver := self._deliver) is not None:  # before ``start``, drop them, as any network may
+            for envelope in envelopes:
+                deliver(envelope)
 
-    def _deliver_parcel(self, sender: NodeId, parcel: px.Parcel) -> None:
-        deliver = self._deliver
-        if deliver is None:  # not started yet; drop it, as any network may
-            return
+    def _unpack(self, sender: NodeId, parcel: px.Parcel) -> list[Envelope]:
+        """Return a parcel's messages, except those of an unknown kind. Raises ``WrongCluster``."""
+        envelopes = []
         for packed in parcel.envelopes:
             try:
-                envelope = unpack_message(packed, sender, self._node)
+                envelopes.append(unpack_message(packed, sender, self._node))
             except ProtocolViolation as violation:
                 self._log.warning("peer.violation", peer=sender, reason=str(violation))
-            else:
-                deliver(envelope)
+        return envelopes

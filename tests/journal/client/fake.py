@@ -290,8 +290,6 @@ class FakeNode:
         self.calls = 0
         self.arrival = 0.0
         self.tails = 0
-        self.knows_keys = True
-        """False simulates an older release, whose tails cannot filter by single keys."""
         self.spoil_tail: Callable[[TailMessage], Sequence[TailMessage]] | None = None
         self.spoil_read: Callable[[Revision], int] = lambda revision: revision
 
@@ -445,10 +443,7 @@ class FakeConnection:
         progress_interval_s: float = 1.0,
     ) -> AsyncIterator[AsyncIterator[TailMessage]]:
         await self._travel()
-        if self._node.knows_keys:
-            wanted = interest([prefix for prefix in prefixes if prefix not in keys], keys)
-        else:
-            wanted = interest(prefixes)
+        wanted = interest([prefix for prefix in prefixes if prefix not in keys], keys)
         self._node.tails += 1
         try:
             async with aclosing(self._messages(after, wanted, progress_interval_s)) as messages:

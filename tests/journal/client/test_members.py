@@ -97,7 +97,7 @@ def fail_once(monkeypatch: pytest.MonkeyPatch, error: Unavailable) -> None:
 @pytest.mark.parametrize(
     ("first", "raised"),
     [
-        (Unavailable("no response, or one of an earlier release"), Unavailable),
+        (Unavailable("no response"), Unavailable),
         (Unfinished("its slot is still open", 10_000), Unavailable),
         (Unfinished("its slot has another entry by now", 1), ChangeRefused),
         (Unfinished("it was not proposed"), ChangeRefused),

@@ -2,7 +2,6 @@
 
 import time
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
-from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
 
@@ -15,13 +14,13 @@ from journal.client.cert_renewal import CertificateRenewer
 from journal.client.router import Router
 from journal.connection import NotAdmitted, NotSent
 from journal.connection_local import LocalConnection, LocalConnector
-from journal.errors import LeaseNotFound, NotLeader, Overloaded, Unavailable, WrongCluster
+from journal.errors import LeaseNotFound, NotLeader, Overloaded, Unavailable
 from journal.model.witness import Pin
 from journal.node.lease import renewals
 from journal.node.requests import forwarding
 from journal.offers import LeaseGrant, Offer, Put
 from journal.paxos.changes import AddLearner
-from journal.paxos.messages import Accept, Forward, Heartbeat, HeartbeatReply, Learned, ReadIndex
+from journal.paxos.messages import Accept, Forward, HeartbeatReply, Learned, ReadIndex
 from journal.rpc.client.http2_connection import MainPortLink
 from journal.rpc.client.link import Link
 from journal.security.lifetime import Lifetime
@@ -102,31 +101,6 @@ async def test_renewals_and_tails_move_off_a_dead_partitioned_or_stuck_follower(
         await world.cluster.until(lambda: all_have(clients, b"a"), 12)
         await trio.sleep(20)
         assert all_have(clients, b"a") and not world.follower.tails.open
-
-
-@pytest.mark.parametrize("older", ["leader", "all"])
-async def test_client_leaves_a_stuck_follower_even_if_nodes_are_too_old_to_forward_lease_renewals(
-    autojump_clock, older, monkeypatch
-):
-    async def unknown(_self, _lease):
-        raise WrongCluster("this node has no method LeaseRenew")
-
-    def change(envelope):
-        if isinstance(envelope.message, Heartbeat):
-            return [envelope._replace(message=replace(envelope.message, takes_forwards=False))]
-        is_lost = isinstance(envelope.message, Accept | Learned) and envelope.to == world.follower.config.node
-        return [] if is_lost else [envelope]
-
-    async with fleet(2, at="follower") as (world, clients):
-        if older == "all":
-            monkeypatch.setattr(LocalConnection, "lease_renew", unknown)
-        for lease, _ in clients:
-            lease._router.fleet.size = 1_000
-        await trio.sleep(20)
-        world.change = change
-        await submit(world.leader, put("a"))
-        await trio.sleep(30)
-        assert all_have(clients, b"a")
 
 
 async def test_each_lease_in_a_batch_gets_its_own_result_and_an_unrenewed_one_expires(autojump_clock):

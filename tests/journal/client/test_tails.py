@@ -310,13 +310,8 @@ async def test_tail_with_snapshot_gets_a_snapshot_if_its_start_was_compacted(aut
             assert page.revision == 10
 
 
-@pytest.mark.parametrize("knows_keys", [True, False])
-async def test_tail_of_an_exact_key_omits_longer_keys_even_if_an_old_node_treats_it_as_a_prefix(
-    autojump_clock: object, knows_keys: bool
-) -> None:
+async def test_tail_of_an_exact_key_omits_longer_keys(autojump_clock: object) -> None:
     cluster = FakeCluster()
-    for node in cluster.nodes.values():
-        node.knows_keys = knows_keys  # an older node treats a key as a prefix
     async with client(cluster) as journal:
         for key in (b"a", b"ab", b"b/1", b"c", b"a"):
             await journal.put(key, key)

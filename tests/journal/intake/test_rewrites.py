@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from dataclasses import replace
 from itertools import count
 from typing import Any
 
@@ -36,13 +35,10 @@ from journal.offers import (
     Verdict,
     prefix_range,
 )
-from journal.paxos.core import Paxos
-from journal.paxos.messages import HeartbeatReply
-from journal.rpc.peers import codec
 from journal.space.attempt import Attempt
 from journal.space.versions import Versions
 from journal.space.work import run_to_completion
-from journal.types import Ballot, NodeId, Revision, Slot
+from journal.types import Revision, Slot
 from tests.journal.node.cluster import running, submit
 from tests.journal.space.test_live import compact, index_all, restart, work_of
 from tests.journal.space.world import LIMITS, World, batch, entry
@@ -493,41 +489,25 @@ def test_retry_is_recognized_by_the_mark_and_another_offer_is_not() -> None:
     assert isinstance(compared(batch(other, client=b"me"), verdicts, lambda _: logged), InvalidRequest)  # type: ignore[arg-type,return-value]
 
 
-@pytest.mark.parametrize("is_upgraded", [True, False])
-async def test_node_rewrites_an_offer_unless_an_earlier_release_would_compare_its_retry(
-    is_upgraded: bool, autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+async def test_retry_of_a_rewritten_typed_offer_is_recognized_by_the_next_leader(
+    autojump_clock: object,
 ) -> None:
-    def hear(self: Paxos, sender: NodeId, reply: HeartbeatReply) -> None:
-        is_old = not is_upgraded and sender == max(self.peers_progress, default=None)
-        original(self, sender, replace(reply, knows_rewrites=False) if is_old else reply)
-
     async def typed(offer: Offer) -> Any:
         results: list[Any] = []
         (await cluster.leader()).submit(batch(offer, client=b"typed"), results.append, compare=True)
         await cluster.until(lambda: bool(results))
         return results[0]
 
-    original = Paxos.on_heartbeat_reply
-    monkeypatch.setattr(Paxos, "on_heartbeat_reply", hear)
     async with running(3) as cluster:
         leader = await cluster.leader()
         for offer in come_and_go(600):
             await submit(leader, offer)
-        await cluster.until(lambda: all(peer.chosen for peer in leader._core.peers_progress.values()))
         verdicts = await typed(CLEAR)
-        assert verdicts == [leader.space.revision] if is_upgraded else is_over_scan_limit(verdicts)
+        assert verdicts == [leader.space.revision]
         assert await submit(leader, CLEAR) == [leader.space.revision]
         await cluster.kill(leader.config.node)
         assert await typed(CLEAR) == verdicts
-        assert not is_upgraded or isinstance(await typed(Offer((DeleteRange(b"q/", b"r"),))), InvalidRequest)
-
-
-def test_heartbeat_reply_of_an_earlier_release_does_not_know_rewrites() -> None:
-    packed = codec.pack_message(HeartbeatReply(Ballot.ZERO, 1, Slot(1)))
-    for knows_rewrites in (True, False):
-        reply = codec.unpack_message(packed, NodeId(1), NodeId(2)).message
-        assert isinstance(reply, HeartbeatReply) and reply.knows_rewrites is knows_rewrites
-        packed.heartbeat_reply.ClearField("knows_rewrites")
+        assert isinstance(await typed(Offer((DeleteRange(b"q/", b"r"),))), InvalidRequest)
 
 
 KEYS = [b"k%02d" % number for number in range(30)]

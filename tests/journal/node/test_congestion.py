@@ -205,14 +205,12 @@ async def test_follower_asks_the_leader_about_lost_forwarded_batches_with_expone
         await world.cluster.until(lambda: results == [[[1]], [[2]], [[3]]])
 
 
-async def test_lost_batch_is_resent_to_an_older_leader_that_ignores_queries_about_it(
-    autojump_clock, monkeypatch
-):
-    def step_as_released(receiver, sender, message, serve, step=ForwardReceiver.step):
+async def test_lost_batch_is_resent_even_if_the_query_about_it_gets_no_response(autojump_clock, monkeypatch):
+    def step_without_queries(receiver, sender, message, serve, step=ForwardReceiver.step):
         if message.number != PROBE:
             step(receiver, sender, message, serve)
 
-    monkeypatch.setattr(ForwardReceiver, "step", step_as_released)
+    monkeypatch.setattr(ForwardReceiver, "step", step_without_queries)
     async with forwarded() as world:
         world.lose(Forward)
         results = world.begin(LARGE, client=b"c")

@@ -25,11 +25,9 @@ from journal.errors import (
 from journal.node.requests import forwarding, leader_calls
 from journal.offers import EXPIRED, Adjust, Delete, LeaseGrant, Offer, Put, Rejected, pack_batch, pack_offer
 from journal.paxos.changes import AddLearner, Remove
-from journal.paxos.messages import Accept, Envelope, Forward, Forwarded, Heartbeat, Learned
-from journal.rpc.etcd.errors import translated
+from journal.paxos.messages import Accept, Envelope, Forward, Forwarded, Learned
 from journal.rpc.server.guard import Guard
 from journal.security.audit import Audit
-from journal.security.grants import Grant
 from journal.security.identity import identity
 from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
@@ -236,46 +234,6 @@ async def test_former_leader_refuses_a_forwarded_call_without_forwarding_it(auto
         await trio.sleep(1)
         [answer] = [message for message in answers if isinstance(message, Forward | Forwarded)]
         assert isinstance(answer.error, NotLeader) and world.other.space.revision == 1
-
-
-async def test_client_is_redirected_if_the_leader_predates_forwarding(autojump_clock):
-    def older(envelope):
-        is_heartbeat = isinstance(envelope.message, Heartbeat)
-        return [
-            envelope._replace(message=replace(envelope.message, takes_forwards=False))
-            if is_heartbeat
-            else envelope
-        ]
-
-    async with forwarded() as world:
-        world.change = older
-        await trio.sleep(1)
-        with pytest.raises(NotLeader, match=world.leader.config.endpoint):
-            world.begin(put("a"))
-        assert not world.sent
-
-
-@pytest.mark.parametrize("takes_forwards", [True, False])
-async def test_an_application_is_refused_at_once_if_the_leader_predates_it(autojump_clock, takes_forwards):
-    def older(envelope):
-        if isinstance(envelope.message, Heartbeat):
-            message = replace(envelope.message, takes_forwards=takes_forwards, knows_apps=False)
-            envelope = envelope._replace(message=message)
-        return [envelope]
-
-    app = Caller(identity("test", "app", "shop", Grant((b"shop/",))), "10.0.0.9:5", True, 1)
-    async with forwarded() as world:
-        assert await world.offer(put("shop/a"), caller=app) == [1]
-        world.lose(Forward)
-        in_doubt = world.begin(put("shop/b"), client=b"me", caller=app)
-        await trio.sleep(0.1)
-        world.change = older
-        result = await world.result(in_doubt)
-        assert type(result) is Unavailable and "the outcome is unknown" in str(result)
-        with pytest.raises(PermissionDenied) as refusal:
-            world.begin(put("shop/c"), caller=app)
-        assert "the leader has version 1.0 or earlier" in translated(refusal.value).text
-        assert not takes_forwards or await world.offer(put("d"), caller=AGENT) == [2]
 
 
 @pytest.mark.parametrize(("limit", "most"), [("CALLS_MAX", 2), ("BYTES_MAX", 70)])

@@ -33,8 +33,7 @@ TRIMMING = replace(SMALL, log_slots_retained=1, snapshot_idle_s=2.0)
 PLENTY = 1 << 30
 
 HAS_SPACE = PeerProgress(Slot(1_000), 0.0)
-FULL = HAS_SPACE._replace(full=True, can_rest=True)
-OLDER = HAS_SPACE._replace(full=True)
+FULL = HAS_SPACE._replace(full=True)
 BEHIND = HAS_SPACE._replace(chosen=Slot(500))
 UNHEARD = HAS_SPACE._replace(chosen=Slot(0))
 NOT_STORING = FULL._replace(chosen=Slot(500), rests=True)
@@ -56,7 +55,6 @@ NOT_STORING_LONGER = NOT_STORING._replace(chosen=Slot(100))
         (3, [HAS_SPACE, BEHIND, FULL], Plan(3, is_temporary=True)),
         (3, [HAS_SPACE, BEHIND, NOT_STORING], Plan(None, (3,))),
         (3, [HAS_SPACE, NOT_STORING, NOT_STORING_LONGER], Plan(2, (3,))),
-        (3, [HAS_SPACE, HAS_SPACE, OLDER], Plan(3, (3,))),
         (3, [HAS_SPACE, HAS_SPACE, HAS_SPACE, FULL], Plan(None, (4,))),
         (3, [HAS_SPACE, FULL, FULL, HAS_SPACE], Plan(2)),
         (5, [HAS_SPACE, HAS_SPACE, HAS_SPACE, FULL, NOT_STORING], Plan(None, (4, 5))),
@@ -92,7 +90,6 @@ FULL_WITH_HISTORY = FULL._replace(compact_to=90, for_room=90)
         ([HAS_SPACE, HAS_SPACE, LOW, LOW], 0),
         ([HAS_SPACE, LOW._replace(compact_to=5, for_room=5), LOW], 0),
         ([HAS_SPACE, HAS_SPACE, LOW._replace(for_room=60)], 30),
-        ([HAS_SPACE, HAS_SPACE, OLDER._replace(compact_to=90)], 90),
         ([HAS_SPACE, LOW, LOW], 90),
         ([HAS_SPACE, LOW], 90),
         ([HAS_SPACE, LOW, NOT_STORING], 90),
@@ -111,7 +108,7 @@ def test_full_disk_fields_round_trip_on_the_wire() -> None:
     ballot = Ballot(1, NodeId(1))
     for message in (
         Heartbeat(ballot, Slot(1), 1, (), (NodeId(2),), 5_000),
-        HeartbeatReply(ballot, 1, Slot(1), True, can_rest=True),
+        HeartbeatReply(ballot, 1, Slot(1), True),
         HeartbeatReply(ballot, 1, Slot(1), True, rests=True, compact_to=9, for_room=4),
     ):
         assert unpack_message(pack_message(message), NodeId(1), NodeId(2)).message == message

@@ -1,4 +1,4 @@
-"""A tail's key filter (``Interest``): its meaning, its wire form, and how an older node reads it."""
+"""A tail's key filter (``Interest``): its meaning and its wire form."""
 
 from __future__ import annotations
 
@@ -21,17 +21,15 @@ def test_prefixes_covered_by_a_shorter_prefix_are_dropped() -> None:
 
 
 @given(st.lists(names, max_size=3), st.lists(keys, max_size=3), st.lists(keys, max_size=8))
-def test_filter_covers_the_requested_keys_after_encoding_and_on_older_nodes(
+def test_filter_covers_the_requested_keys_after_encoding(
     prefixes: list[bytes], single: list[bytes], changed: list[bytes]
 ) -> None:
     wanted = interest(prefixes, single)
     asked = wanted.asked()
     received = interest([prefix for prefix in asked if prefix not in wanted.keys], sorted(wanted.keys))
-    older = interest(asked)
     for key in changed:
         named = key in single or key.startswith(tuple(prefixes)) or not (prefixes or single)
         assert wanted.covers(key) == received.covers(key) == named
-        assert older.covers(key) or not named, "an older node sends too much, never too little"
         assert named == any(start <= key and (not end or key < end) for start, end in wanted.ranges())
 
 

@@ -241,7 +241,7 @@ def takes_a_promise_with_a_page_missing() -> None:
     cluster.hosts[2].start()
     cluster.campaign(3, 2, kinds=(PreVote, PreVoteReply, Prepare))
     cluster.lose(sender=2, to=3, kind=Promise)
-    # All pages at once, as older versions send them.
+    # All pages at once, so that one can be left out.
     pages = [
         Envelope(NodeId(2), NodeId(3), page) for page in cluster[2]._acceptor.promises(Slot(1), Slot(0), 1)
     ]

@@ -347,7 +347,7 @@ def test_promise_split_over_several_messages_reports_every_corrupt_slot() -> Non
     sent = []
     while not sent or sent[-1].more:
         first = Slot(sent[-1].last + 1 if sent else 1)
-        core.step(Envelope(NodeId(3), NodeId(2), Prepare(Ballot(2, NodeId(3)), first, paged=True)), 0.0)
+        core.step(Envelope(NodeId(3), NodeId(2), Prepare(Ballot(2, NodeId(3)), first)), 0.0)
         sent += [envelope.message for envelope in core.drain().send_durable]
     pages = [message for message in sent if isinstance(message, Promise)]
     assert len(pages) == len(sent)

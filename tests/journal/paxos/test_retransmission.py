@@ -91,16 +91,15 @@ def test_a_candidate_that_receives_no_promise_lets_another_win(seed):
     assert cluster.elect(seconds=2.5) != 1
 
 
-@pytest.mark.parametrize(("paged", "pages"), [(True, 1), (False, 4)])
-def test_candidate_of_an_older_version_gets_all_parts_of_a_promise_at_once(paged, pages):
+def test_long_promise_is_sent_one_page_for_each_prepare():
     cluster = Cluster(3, message_bytes_max=1)
     cluster.campaign(1, 2, 3)
     for value in (b"a", b"b", b"c"):
         cluster.hosts[1].propose(value)
     cluster.talk(1, 2, kinds=(Accept,))
     cluster.sent.clear()
-    cluster.deliver(Envelope(3, 2, Prepare(cluster[1].ballot.next_for(3), 1, paged)))
-    assert count(cluster, Promise) == pages
+    cluster.deliver(Envelope(3, 2, Prepare(cluster[1].ballot.next_for(3), 1)))
+    assert count(cluster, Promise) == 1
 
 
 def test_lagging_voters_do_not_depose_a_stalled_leader():

@@ -29,16 +29,7 @@ from journal.errors import (
     Unfinished,
     WrongCluster,
 )
-from journal.rpc.errors import (
-    TABLE,
-    Status,
-    UnknownMethod,
-    error_of_call,
-    pack_error,
-    status_of,
-    trailers,
-    unpack_error,
-)
+from journal.rpc.errors import TABLE, Status, error_of_call, pack_error, status_of, trailers, unpack_error
 from journal.rpc.pb import journal_pb2 as pb
 from journal.types import NodeId, Revision
 
@@ -126,7 +117,7 @@ def test_damaged_trailers_do_not_hide_the_status(noise: bytes) -> None:
         (grpc.StatusCode.INTERNAL, Unavailable),
         (grpc.StatusCode.UNKNOWN, Unavailable),
         (grpc.StatusCode.RESOURCE_EXHAUSTED, InvalidRequest),
-        (grpc.StatusCode.UNIMPLEMENTED, UnknownMethod),
+        (grpc.StatusCode.UNIMPLEMENTED, WrongCluster),
     ],
 )
 def test_bare_grpc_status_maps_to_a_journal_error(status: grpc.StatusCode, kind: type[JournalError]) -> None:

@@ -14,7 +14,7 @@ from journal.storage.identity import claim, open_folder, read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.memory import MemoryStorage
 from journal.storage.peers import INCARNATION_BYTES, load_peers
-from journal.storage.records import IDENTITY, PEER, number_key, with_checksum
+from journal.storage.records import IDENTITY, PEER, number_key, verify_checksum, with_checksum
 from journal.types import NodeId
 
 ONE = NodeId(1)
@@ -131,6 +131,19 @@ async def test_data_directory_records_that_its_node_joined_a_running_cluster() -
     await claim(storage, "memory", cluster="c", node=NodeId(3), create=True, first=FIRST, joins=True)
     identity = read_identity(storage, "memory")
     assert identity is not None and identity.joined and identity.first == FIRST
+
+
+@pytest.mark.parametrize("stored", [{"format": 1}, {"format": 2, "mark": "m"}, {"format": 3}])
+async def test_directory_of_every_format_opens_whole_and_has_format_3_afterwards(
+    stored: dict[str, object],
+) -> None:
+    storage = MemoryStorage()
+    fields = {"cluster": "c", "node": 1, "incarnation": b"12345678", "joined": True, "first": FIRST.pack()}
+    await storage.write([(IDENTITY, with_checksum(IDENTITY, msgpack.packb(fields | stored)))], sync=True)
+    await claim(storage, "memory", cluster="c", node=ONE, create=False)
+    raw = storage.get(IDENTITY)
+    assert raw is not None
+    assert msgpack.unpackb(verify_checksum(IDENTITY, raw)) == fields | stored | {"format": 3}
 
 
 async def test_directory_of_an_older_release_gets_an_incarnation_id_and_initial_membership_once() -> None:

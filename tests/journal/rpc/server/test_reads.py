@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import AsyncIterator
 from functools import partial
 from itertools import pairwise
 from typing import Any
@@ -383,17 +384,16 @@ async def test_scan_error_waits_for_the_part_being_sent(
 
 
 @guest
-async def test_client_falls_back_to_scan_if_the_node_lacks_scan_in_parts() -> None:
-    """Such a node is of an earlier release, and lacks the columnar page format and reverse scans too."""
+async def test_reverse_scan_fails_at_a_node_that_scans_forwards_instead() -> None:
+    """Upgrade from 1.1.0: it ignores the request's ``reverse``."""
     async with served() as here:
         await here.put(b"a", b"1")
         await here.put(b"b", b"2")
 
-        async def scan(data: bytes, _context: Any) -> bytes:
+        async def scan(data: bytes, _context: Any) -> AsyncIterator[bytes]:
             asked = pb.ScanRequest.FromString(data)
-            asked.columns = asked.reverse = False
-            reply: bytes = (await here.call_here(methods.SCAN, asked)).SerializeToString()
-            return reply
+            asked.reverse = False
+            yield (await here.call_here(methods.SCAN, asked)).SerializeToString()
 
         async def status(_data: bytes, _context: Any) -> bytes:
             return b""
@@ -401,7 +401,7 @@ async def test_client_falls_back_to_scan_if_the_node_lacks_scan_in_parts() -> No
         async def serve() -> tuple[grpc.aio.Server, int]:
             server = grpc.aio.server()
             handlers: dict[str, Any] = {
-                "Scan": grpc.unary_unary_rpc_method_handler(scan),
+                "ScanInParts": grpc.unary_stream_rpc_method_handler(scan),
                 "Status": grpc.unary_unary_rpc_method_handler(status),
             }
             server.add_generic_rpc_handlers(
