@@ -1,4 +1,4 @@
-"""Raises a built-in alarm for each problem that lasts (``cluster.status.problems``), and clears it after."""
+"""Raises a built-in alarm for each problem that lasts (``cluster.status.workloads``), and clears it after."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from cluster.controller import Context, Key, Result
 from cluster.controller.runtime import Shelled, Surroundings
 from cluster.keys import Kind
 from cluster.state import ClusterState
-from cluster.status import backups, problems
-from cluster.status.problems import Problem
+from cluster.status import backups, workloads
+from cluster.status.workloads import Problem
 from journal.errors import JournalError
 from journal.offers import Offer
 from journal.status import NodeStatus
@@ -45,7 +45,7 @@ class HealthAlarms(Shelled):
             await trio.sleep(LOOK_S)
             answers = (await surroundings.journal.statuses(timeout_s=ASK_TIMEOUT_S)).values()
             statuses = [answer for answer in answers if isinstance(answer, NodeStatus)]
-            verdicts = list(problems.of_journal(statuses))
+            verdicts = list(workloads.of_journal(statuses))
             self._of_journal = verdicts and verdicts + await _of_backups(surroundings, statuses)
             surroundings.wake(KEY)
 
@@ -57,7 +57,7 @@ class HealthAlarms(Shelled):
         verdicts = [
             problem
             for cluster in state.clusters
-            for problem in problems.of_cluster(state, cluster, context.now)
+            for problem in workloads.of_cluster(state, cluster, context.now)
         ]
         verdicts += self._of_journal
         raised = set(built_in.raised(state))
@@ -73,7 +73,7 @@ class HealthAlarms(Shelled):
             elif is_due:
                 counts[kind, verdict.is_outage] += not is_raised
                 reported.append(verdict)
-        for kind in problems.OF_CLUSTERS:
+        for kind in workloads.OF_CLUSTERS:
             text = f"{crowded_out[kind]} more {kind[:-1]} alarms are due than are raised"
             verdicts.append(verdict := Problem(kind + MORE, text if crowded_out[kind] else ""))
             if self._timers.is_due(verdict, _is_among(verdict, raised)):
@@ -84,7 +84,7 @@ class HealthAlarms(Shelled):
             for offer in built_in.report(state, subject, text or "", context.now, _ended(state, subject))
         }
         subjects = [verdict.subject for verdict in verdicts]
-        prefixes = *problems.OF_CLUSTERS, *([problems.OF_JOURNAL] if self._of_journal else ())
+        prefixes = *workloads.OF_CLUSTERS, *([workloads.OF_JOURNAL] if self._of_journal else ())
         gone = [
             offer
             for prefix in prefixes

@@ -14,7 +14,7 @@ from cluster.records.common import RESOURCE_FIELD
 from cluster.records.shares import TASKS, Amounts
 from cluster.state import ClusterState, InstanceView, Phase, ServiceView
 from cluster.status.health import State, instance_health, service_health
-from cluster.status.problems import IMPAIRED
+from cluster.status.workloads import IMPAIRED
 from journal.program.metric_families import gauge, gauge_by, gauge_table
 
 if TYPE_CHECKING:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from cluster.status.problems import BROKEN_S, OF_JOURNAL, Problem
 from cluster.status.processes import is_local
+from cluster.status.workloads import BROKEN_S, OF_JOURNAL, Problem
 from journal.client import Journal
 from journal.model.backup_copies import COPIES, Copy, read_copies
 from journal.offers import prefix_range

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from cluster.records import Alive
-from cluster.status.problems import _of_machine, of_journal
+from cluster.status.workloads import _of_machine, of_journal
 from journal.rpc.client.replies import status_of
 from journal.rpc.pb import journal_pb2 as pb
 from journal.status import Alarm, is_stalled

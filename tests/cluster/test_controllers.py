@@ -276,7 +276,7 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
         "cloudwatch.store.SWEEP_S",
     ):
         monkeypatch.setattr(f"api.{interval}", SWEEP_S)
-    monkeypatch.setattr("cluster.status.problems.GRACE_S_DEFAULT", 0)
+    monkeypatch.setattr("cluster.status.workloads.GRACE_S_DEFAULT", 0)
     monkeypatch.setattr("api.cloudwatch.health_alarms.PAUSE_S", 0)
     monkeypatch.setattr("cluster.measure.buckets.RENEW_S", SWEEP_S)
     async with every_controller(tmp_path) as (here, every):

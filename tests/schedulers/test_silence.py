@@ -19,7 +19,7 @@ from cluster.measure.task_counts import RUNNING, TaskCounts
 from cluster.records import QueuedRun
 from cluster.records.jobs import Job, Step
 from cluster.reports.metrics import metrics_of
-from cluster.status import problems
+from cluster.status import workloads
 from cluster.status.health import State, service_health
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, world
@@ -224,8 +224,8 @@ async def test_a_service_whose_healthy_tasks_keep_crashing_raises_its_alarm(tmp_
             [task] = running(state)
             (first if task.id in first.running() else second).finish(task.id, "main", exit_code=1)
         state = await here.until(built_in.raised)
-        later = trio.current_time() + problems.CRASH_FREE_S
-        assert not any(problem.text for problem in problems.of_cluster(state, CLUSTER, later))
+        later = trio.current_time() + workloads.CRASH_FREE_S
+        assert not any(problem.text for problem in workloads.of_cluster(state, CLUSTER, later))
 
 
 @pytest.mark.parametrize("is_flapping", [False, True])

@@ -148,12 +148,12 @@ def a_release_waits_for_ever_for_its_image(patch):
 
 @bug("no-alarm", "--first 1 --work scale --faults power_cut")
 def a_lost_machine_raises_no_alarm(patch):
-    patch.setattr("cluster.status.problems._of_machine", lambda _view: ())
+    patch.setattr("cluster.status.workloads._of_machine", lambda _view: ())
 
 
 @bug("false-alarm", "--first 1 --work good_release --faults")
 def a_good_release_raises_an_alarm(patch):
-    patch.setattr("cluster.status.problems.STARTING_S", 0.0)
+    patch.setattr("cluster.status.workloads.STARTING_S", 0.0)
 
 
 @bug("job-stuck", "--first 6 --work good_release array --faults dead_disk hung_disk")
@@ -205,7 +205,7 @@ def lost_tasks_are_replaced_late(patch):
 
 @bug("no-alarm", "--first 3 --work array --faults power_cut")
 def a_services_alarm_comes_late(patch):
-    patch.setattr("cluster.status.problems.BROKEN_S", 100.0)
+    patch.setattr("cluster.status.workloads.BROKEN_S", 100.0)
     patch.setattr("schedulers.losses.Losses._grace", lambda *_: 150.0)
 
 

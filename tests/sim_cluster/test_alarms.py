@@ -80,7 +80,7 @@ async def test_tasks_that_keep_falling_ill_raise_an_alarm(cluster):
 
 @scenario(machines=1)
 async def test_a_long_good_release_raises_no_alarm(cluster):
-    cluster.site.patch.setattr("cluster.status.problems.STARTING_S", 100)
+    cluster.site.patch.setattr("cluster.status.workloads.STARTING_S", 100)
     cluster.site.patch.setattr("tests.sim_cluster.engine.FIRST_CHECK_S", 60)
     await cluster.create("shop", 8, 75)
     await cluster.release("shop", "new")
@@ -140,7 +140,7 @@ async def test_runs_that_replace_each_other_without_room_raise_an_alarm(cluster)
 
 @scenario(machines=1)
 async def test_a_run_that_waits_too_long_raises_an_alarm_before_the_next_is_due(cluster):
-    cluster.site.patch.setattr("cluster.status.problems.STARVED_S", 30)
+    cluster.site.patch.setattr("cluster.status.workloads.STARVED_S", 30)
     await cluster.create("web", cpu=1024)
     await cluster.schedule()
     await cluster.until(lambda: cluster.is_raised("schedule/"), 400)

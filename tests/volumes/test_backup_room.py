@@ -20,7 +20,7 @@ from cluster.records import (
 )
 from cluster.records.backups import Action, BackupPlan, BackupReport, BackupRun, Step
 from cluster.records.shares import Hold
-from cluster.status import problems
+from cluster.status import workloads
 from journal.offers import Delete, Offer, Put
 from schedulers.job.holds import HELD_FOR_S, HOLD_AFTER_S
 from schedulers.schedule.backups import BackupController
@@ -174,12 +174,12 @@ def test_an_unseen_writer_gets_no_second_one_beside_it():
 
 def test_a_backup_excuses_a_stopped_writer_only_while_its_machine_is_there():
     def patience_s():
-        return next(problems.of_cluster(world.state, C, world.now)).patience_s
+        return next(workloads.of_cluster(world.state, C, world.now)).patience_s
 
     stop_writers(world := with_writers(1))
-    assert patience_s() == problems.STARTING_S
+    assert patience_s() == workloads.STARTING_S
     world.must(Offer((Delete(keys.alive(C, "m0")),)))
-    assert patience_s() == problems.BROKEN_S
+    assert patience_s() == workloads.BROKEN_S
 
 
 @pytest.mark.parametrize("strategy", ["REPLICA", "DAEMON"])

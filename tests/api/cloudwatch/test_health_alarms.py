@@ -12,7 +12,7 @@ from cluster.autoscaling import alarms, built_in
 from cluster.records.events import Endpoint, Webhook, webhook_key
 from cluster.records.schedules import RunState, ScheduledRun
 from cluster.state import At
-from cluster.status import problems
+from cluster.status import workloads
 from journal.status import Alarm
 from tests.agent.world import world
 from tests.api.cloudwatch.test_built_in import report
@@ -40,7 +40,7 @@ def test_the_quorum_is_at_risk_if_several_voters_have_none_to_spare(voters, aliv
     members = [Mock(node=node, voter=True) for node in range(voters)]
     peers = [Mock(node=node, connected=node < alive, heard_ago_s=0, lag=0) for node in range(1, voters)]
     leader = Mock(node=0, leader=0, members=members, peers=peers, alarms=[Alarm("disk_nearly_full", "")])
-    quorum, disk, *unknown = problems.of_journal([leader])
+    quorum, disk, *unknown = workloads.of_journal([leader])
     assert bool(quorum.text) == is_raised and disk.text and all(problem.text is None for problem in unknown)
 
 
@@ -50,13 +50,13 @@ def test_the_quorum_is_at_risk_if_several_voters_have_none_to_spare(voters, aliv
 def test_a_schedule_is_judged_by_its_last_run_that_has_ended(states, is_raised):
     runs = (At(ScheduledRun(due_at=0, state=RunState(state)), 1) for state in states.split())
     state, view = Mock(job=lambda *_: None), Mock(runs=dict(enumerate(runs)), progress=None)
-    assert bool(problems._of_schedule(state, view, 0).text) == is_raised
+    assert bool(workloads._of_schedule(state, view, 0).text) == is_raised
 
 
 async def test_one_alarm_stands_for_all_beyond_the_limit(tmp_path, autojump_clock, monkeypatch):
     def verdicts(*_):
         return [
-            problems.Problem(f"machine/c/{name}", "lost" * (name in lost), 60, is_outage=name == "f")
+            workloads.Problem(f"machine/c/{name}", "lost" * (name in lost), 60, is_outage=name == "f")
             for name in "abcdef"
         ]
 
@@ -64,7 +64,7 @@ async def test_one_alarm_stands_for_all_beyond_the_limit(tmp_path, autojump_cloc
         return sorted(name.rpartition("/")[2] for name in built_in.raised(state))
 
     monkeypatch.setattr("api.cloudwatch.health_alarms.RAISED_MAX", 2)
-    monkeypatch.setattr(problems, "of_cluster", verdicts)
+    monkeypatch.setattr(workloads, "of_cluster", verdicts)
     async with world(tmp_path) as here:
         await here.journal.offer(offers.create_cluster("c"))
         here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])
