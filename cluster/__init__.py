@@ -20,7 +20,7 @@ The rules of each subject:
 * ``containers``: runtimes, images, confinement and sandboxes. ``autoscaling``: scaling policies and alarms.
 * ``access``: what each role may do, and the check that nodes run. ``storage``: where tasks' data is.
 * ``network``: service discovery, load balancers' targets and security groups.
-* ``fit``: which instances can take a task. ``status``: the health and progress of tasks and services.
+* ``fit``: which instances can take a task. ``status``: health, progress, and the list of problems.
 * ``pools``: pools of machines, and tasks that wait for one to grow.
 
 For programs:

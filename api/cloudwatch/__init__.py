@@ -6,7 +6,7 @@
 * ``alarms`` and ``alarm_history``: the calls on alarms, with ``alarm_forms`` and ``alarm_rights``.
 * ``alarm_rules`` decides an alarm's state; ``alarm_controller`` reads its metrics and writes the changes.
 * ``composite_controller`` writes those of composite alarms.
-* ``backup_alarms`` and ``health_alarms`` raise built-in alarms.
+* ``health_alarms`` raises the built-in alarms.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.cloudwatch import alarm_history, alarm_rights, alarms, putting, reading, rights, store
 from api.cloudwatch.alarm_controller import AlarmController
-from api.cloudwatch.backup_alarms import BackupAlarms
 from api.cloudwatch.composite_controller import CompositeController
 from api.cloudwatch.health_alarms import HealthAlarms
 from api.cloudwatch.sources import reader_of, sampler_of
@@ -29,9 +28,7 @@ HANDLERS = handlers_in(alarm_history, alarms, putting, reading)
 
 def _background(api: Api) -> Background:
     controllers = [store.ExpiredBuckets(), store.ExpiredMetrics(), AlarmController(partial(reader_of, api))]
-    return Background(
-        [*controllers, CompositeController(), BackupAlarms(), HealthAlarms()], [sampler_of(api).run]
-    )
+    return Background([*controllers, CompositeController(), HealthAlarms()], [sampler_of(api).run])
 
 
 SERVICE = Service(

@@ -14,7 +14,7 @@ from cluster.measure.namespaces import APPLICATION, ECS, NETWORK
 from cluster.measure.reader import open_reader
 from cluster.records.alarms import Alarm, CompositeAlarm
 from cluster.state import ClusterState
-from cluster.status.processes import warnings
+from cluster.status.processes import lacks
 
 DESCRIBE = "cloudwatch:DescribeAlarms"
 CHECK_S = 3.0
@@ -37,9 +37,7 @@ async def list_alarms(session: Session) -> Json:
 async def _warn_of_stale(session: Session, state: ClusterState, views: Sequence[AlarmView]) -> None:
     """A state that is not being evaluated must not pass for a current one."""
     now = session.wall()
-    if not session.is_remote and any(
-        it.name == "no_api" for it in warnings(await session.statuses_until("api"), now)
-    ):
+    if not session.is_remote and lacks(await session.statuses_until("api"), "api"):
         session.note("synod: no API process is running, so alarms are not evaluated: start `synod api`")
     async with open_reader(session.journal, lambda: state, session.agent_access(), session.wall) as reader:
         with trio.move_on_after(CHECK_S):

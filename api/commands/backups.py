@@ -68,7 +68,7 @@ def backup_rows(state: ClusterState, cluster: str, now: float) -> list[Json]:
     views, rows = backups.runs(state, cluster), []
     for _, at in sorted(backups.plans(state, cluster).items()):
         past = backups.history(plan := at.record, views)
-        problem, _ = trouble(state, cluster, plan, views, now)
+        problem = trouble(state, cluster, plan, views, now)
         next_at, report = inf, past.success and past.success.report
         warning = _warning(state, past.success) if past.success else ""
         with suppress(ValueError):

@@ -207,12 +207,10 @@ class Session(ABC):
 
     async def no_scheduler(self) -> str:
         """Return that warning; empty if a scheduler is running."""
-        from cluster.status.processes import warnings
+        from cluster.status.processes import of_scheduler
 
-        statuses = await self.statuses_until("scheduler")
-        return next(
-            (alarm.text for alarm in warnings(statuses, self.wall()) if alarm.name == "no_scheduler"), ""
-        )
+        problem = of_scheduler(await self.statuses_until("scheduler"))
+        return problem.message if problem.text else ""
 
     async def require_new_schedulers(self, feature: str) -> None:
         """Raise ``Rejected`` if a scheduler runs that would ignore a feature that is new in this release."""

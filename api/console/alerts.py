@@ -1,4 +1,4 @@
-"""Alerts shown on every page: control plane problems, and built-in alarms."""
+"""The problems that every page shows (``cluster.status.problems``)."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from api.console.rows import Json
 from api.console.viewer import JOURNAL
 from api.core.routes import Visit
 from api.stream.alarms import alarm_arn
-from cluster.autoscaling.alarms import composites
-from cluster.status.processes import warnings
+from cluster.autoscaling import built_in
+from cluster.status.nodes import of_nodes
+from cluster.status.problems import Problem, ProblemType, Source, current
 from journal.client import Journal
-from journal.status import Alarm, NodeStatus
+from journal.status import NodeStatus
 
 ASK_AGAIN_S = 2.0
 
@@ -26,7 +27,7 @@ class Alerts:
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._warnings: list[Alarm] = []
+        self._of_nodes: list[Problem] = []
         self._asked_at = -math.inf
 
     async def of(self, visit: Visit) -> Json:
@@ -38,17 +39,18 @@ class Alerts:
             self._asked_at = trio.current_time()
             answers = (await self._journal.statuses(timeout_s=ASK_TIMEOUT_S)).values()
             statuses = [answer for answer in answers if isinstance(answer, NodeStatus)]
-            self._warnings = list(warnings(statuses, visit.api.wall()))
-        shown = ("no_scheduler", "clock", "controller") if visit.may(JOURNAL) else ("no_scheduler",)
-        texts = [warning.text for warning in self._warnings if warning.name in shown]
-        return {"warnings": [*texts, *_built_in(visit)]}
+            self._of_nodes = list(of_nodes(statuses, visit.api.wall()))
+        problems = current({Source.NODES: self._of_nodes}, built_in.raised(visit.api.live.state))
+        return {"warnings": [str(problem) for problem in problems if _is_shown(problem, visit)]}
 
 
-def _built_in(visit: Visit) -> list[str]:
-    """Return the reasons of the raised built-in alarms that the visitor may describe."""
-    arns = visit.api.arns(Arns)
-    return sorted(
-        alarm.raised_for
-        for alarm in (view.alarm for view in composites(visit.api.live.state))
-        if alarm.raised_for and visit.may(Need("cloudwatch:DescribeAlarms", alarm_arn(arns, alarm.name)))
-    )
+def _is_shown(problem: Problem, visit: Visit) -> bool:
+    """Return whether the visitor may see a problem. Everybody is told that no task can start."""
+    if problem.type is ProblemType.NO_API:  # this one answers
+        return False
+    if problem.type is ProblemType.NO_SCHEDULER or (
+        problem.type.source is Source.NODES and visit.may(JOURNAL)
+    ):
+        return True
+    arn = alarm_arn(visit.api.arns(Arns), problem.alarm)
+    return bool(problem.alarm) and visit.may(Need("cloudwatch:DescribeAlarms", arn))

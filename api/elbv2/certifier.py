@@ -50,7 +50,6 @@ ACCOUNT_KEY = SECRETS + "account"
 """No host has this name: it lacks a dot."""
 NEXT_KEY = "/next-key"
 """After the name of a host's secret: the key of its unfinished order."""
-ALARMS = "certificate/"
 LOCK_TTL_S = 5.0
 BALANCERS_WAIT_S = 20.0
 """How long an order waits for all balancers to answer. The CA may never ask those that are left."""
@@ -70,7 +69,7 @@ class Certifier(Calling):
     name = "certifier"
     kinds = (
         *(Kind.LISTENER, Kind.SERVICE, Kind.REGISTERED_TARGET, Kind.BALANCER_PROCESS),
-        *(Kind.ACME_SETTINGS, Kind.CERTIFICATE, *built_in.KINDS),
+        *(Kind.ACME_SETTINGS, Kind.CERTIFICATE),
     )
 
     def __init__(self, api: Api) -> None:
@@ -85,16 +84,10 @@ class Certifier(Calling):
     def reconcile(self, context: Context, key: Key) -> Result:
         state, now = context.state, context.now
         wanted, settings = https.wanted_hosts(state), https.settings_of(state)
-        offers, seen = (
-            built_in.forget_others(state, ALARMS, (ALARMS + host for host in wanted), context.now),
-            {},
-        )
-        wakes: list[float] = []
+        offers: list[Offer] = []
+        seen = {}
         for host in sorted(wanted):
             if at := https.certificate_of(state, host):
-                cause, late_at = https.trouble(at.record, now)
-                wakes.append(late_at)
-                offers += built_in.report(state, ALARMS + host, cause, now)
                 if not at.record.redirects and https.is_served_everywhere(state, host):
                     offers.append(_redirect(at, True))
                 seen[host] = (
@@ -113,8 +106,7 @@ class Certifier(Calling):
         unused = _unused(state, settings, now)
         offers += (_erasure(at) for at, until in unused if until <= now)
         offers += (_redirect(at, False) for at, until in unused if until > now and at.record.redirects)
-        wakes += (until for _, until in unused)
-        return Result(offers, wake_at=min((at for at in wakes if now < at < inf), default=None))
+        return Result(offers, wake_at=min((until for _, until in unused if now < until < inf), default=None))
 
     async def shell(self, surroundings: Surroundings) -> None:
         warn = partial(surroundings.log.warning, "certificate.delayed")

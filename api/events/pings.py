@@ -13,7 +13,7 @@ from api.events.retries import Undelivered
 from api.events.store import WEBHOOK_TABLE
 from cluster.autoscaling import built_in
 from cluster.codec import RecordInvalid
-from cluster.status.processes import warnings
+from cluster.status.processes import lacks
 from journal.errors import JournalError
 from journal.status import NodeStatus
 
@@ -38,7 +38,7 @@ async def _is_all_well(api: Api) -> bool:
     statuses = [answer for answer in answers if isinstance(answer, NodeStatus)]
     return (
         any(status.leader == status.node and status.health == "ok" for status in statuses)
-        and all(warning.name != "no_scheduler" for warning in warnings(statuses, api.wall()))
+        and not lacks(statuses, "scheduler")
         and not built_in.raised(await api.live.latest())
     )
 

@@ -1,7 +1,7 @@
 """Alarms that Synod raises itself, such as for a missed backup. PURE.
 
-A controller of the API returns ``report(...)`` whenever it has judged what an alarm is about, and follows
-``KINDS``, so that an alarm which somebody deletes or resets is raised again.
+``cluster.status.problems`` lists them. The API's controller returns ``report(...)`` for each verdict, and
+follows ``KINDS``, so that an alarm which somebody deletes or resets is raised again.
 
 Each is a composite alarm whose rule is a constant, and whose description is the reason. So it has events and
 a history, and other rules can name it.
@@ -9,7 +9,7 @@ a history, and other rules can name it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from cluster.autoscaling import alarms
@@ -27,10 +27,11 @@ RESOLVED = "The problem is resolved."
 GONE = "What it watched was deleted, or turned off."
 
 
-def report(state: ClusterState, subject: str, problem: str, now: float, end: str = RESOLVED) -> list[Offer]:
+def report(state: ClusterState, subject: str, problem: str, now: float, reason: str = "") -> list[Offer]:
     """Return the next offer, if any, that raises the alarm ``synod:SUBJECT``; without a problem, clears it.
 
     Each change of ``problem`` is a commit, so it must not hold the present time. It is shown by itself.
+    ``reason`` replaces it in the alarm's state, and so in events.
     """
     name, problem = name_of(subject), problem[:REASON_CHARACTERS_MAX]
     view = alarms.find_any(state, name)
@@ -43,22 +44,24 @@ def report(state: ClusterState, subject: str, problem: str, now: float, end: str
     if alarm == view.alarm and view.state.value is value:
         return []
     since = view.state.since if view.state.value is value else now
-    new = AlarmState(value=value, reason=problem or end, since=since)
+    new = AlarmState(value=value, reason=reason or problem or RESOLVED, since=since)
     return [together(alarms.set_state(view, new, now), alarms.retag(view, alarm))]
 
 
-def raised(state: ClusterState) -> list[str]:
-    """Return the names of those that are raised."""
-    return [view.alarm.name for view in alarms.composites(state) if view.alarm.raised_for]
+def raised(state: ClusterState) -> dict[str, str]:
+    """Return the problem of each raised alarm, by its name."""
+    return {view.alarm.name: text for view in alarms.composites(state) if (text := view.alarm.raised_for)}
 
 
-def forget_others(state: ClusterState, prefix: str, subjects: Iterable[str], now: float) -> list[Offer]:
-    """Return the offers that delete the alarms whose subject has this prefix, and is not among these.
+def forget_others(
+    state: ClusterState, groups: Collection[str], subjects: Iterable[str], now: float
+) -> list[Offer]:
+    """Return the offers that delete the alarms in these groups, such as ``service``, but for ``subjects``.
 
     One that is raised is cleared first: a deletion has no event, so nobody would hear of its end.
     """
-    kept = set(map(name_of, subjects))
-    views = (view for view in alarms.composites(state) if view.alarm.name.startswith(BUILT_IN + prefix))
+    kept, prefixes = set(map(name_of, subjects)), tuple(f"{BUILT_IN}{group}/" for group in groups)
+    views = (view for view in alarms.composites(state) if view.alarm.name.startswith(prefixes))
     return [
         report(state, view.alarm.name.removeprefix(BUILT_IN), "", now, GONE)[0]
         if view.alarm.raised_for

@@ -122,11 +122,11 @@ def _last_third_at(certificate: Certificate, now: float) -> float:
     return min(max(by_dates, certificate.obtained_at + third_s), certificate.obtained_at + 2 * third_s)
 
 
-def trouble(certificate: Certificate, now: float) -> tuple[str, float]:
-    """Return why a host's alarm is raised, or ""; and when to ask again though nothing has changed."""
+def trouble(certificate: Certificate, now: float) -> str:
+    """Return why a host's alarm is raised, or ""."""
     late_at = renewal_at(certificate, now) + LATE_S if certificate.expires_at else inf
     why = certificate.cause or ("its renewal is overdue: see the API's log" if now >= late_at else "")
-    return why and f"{certificate.host} gets no new certificate: {why}", late_at if now < late_at else inf
+    return why and f"{certificate.host} gets no new certificate: {why}"
 
 
 def retry_at(certificate: Certificate, settings: AcmeSettings, now: float) -> float:

@@ -1,16 +1,18 @@
-"""Whether the journal's backups would survive the loss of all servers."""
+"""Judges whether the journal's backups would survive the loss of all servers. PURE."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
+
+from cluster.status.problems import Problem, ProblemType
 from cluster.status.processes import is_local
-from cluster.status.workloads import BROKEN_S, OF_JOURNAL, Problem
-from journal.client import Journal
 from journal.model.backup_copies import COPIES, Copy, read_copies
-from journal.offers import prefix_range
+from journal.model.servers import SERVERS, read_servers
 from journal.security.recovery import ENVELOPES, newest_contents
 from journal.status import NodeStatus
 
-COPY_ALARM, KEY_ALARM = f"{OF_JOURNAL}backup-copy", f"{OF_JOURNAL}recovery-key"
+PREFIXES = (SERVERS, COPIES, ENVELOPES)
+"""Of the records that it is judged from."""
 LATE_S = 600.0
 """How long a backup may take, beyond a missed one, before its alarm is raised."""
 REMEDY = (
@@ -32,17 +34,20 @@ def why_not_copied(copies: list[Copy], now: float) -> str:
     return f"backups no longer reach another machine (the last went to {newest.place}): {REMEDY}"
 
 
-async def backup_problems(journal: Journal, status: NodeStatus, now: float) -> list[Problem]:
-    """Return a verdict on the copies and on the recovery key, given any node's status."""
+def of_recovery(status: NodeStatus, records: Mapping[bytes, bytes], now: float) -> Iterator[Problem]:
+    """Yield the verdicts on servers' backups, their copies and the recovery key, given a node's status."""
+    for name, server in read_servers(item for item in records.items() if item[0].startswith(SERVERS)).items():
+        age_s = now - server.backup_due_since
+        text = (
+            f"machine {name} has taken no backup for {age_s / 3600:.1f} hours: `synod machine backup`"
+            f" there says why. If it is gone: `synod machine remove {name}`"
+        )
+        yield ProblemType.BACKUP_LATE.of(
+            name, text=text if age_s > 2 * server.backup_every_s + LATE_S else ""
+        )
     if is_local(status) or not status.tls:  # a simulated node has no listener, and so no TLS mode
-        return []
-    stored = await journal.scan(*prefix_range(COPIES))
-    copies = list(read_copies(record.value for _key, record in stored.items))
-    envelopes = await journal.get(ENVELOPES)
-    lacks_key = (
-        status.tls not in ("", "off") and newest_contents(envelopes.value if envelopes else None) is None
-    )
-    return [
-        Problem(COPY_ALARM, why_not_copied(copies, now), BROKEN_S),
-        Problem(KEY_ALARM, NO_RECOVERY_KEY if lacks_key else "", BROKEN_S),
-    ]
+        return
+    copies = list(read_copies(value for key, value in records.items() if key.startswith(COPIES)))
+    yield ProblemType.BACKUP_COPY.of(text=why_not_copied(copies, now))
+    lacks_key = status.tls != "off" and newest_contents(records.get(ENVELOPES)) is None
+    yield ProblemType.RECOVERY_KEY.of(text=NO_RECOVERY_KEY if lacks_key else "")

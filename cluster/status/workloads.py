@@ -1,60 +1,56 @@
-"""Problems that raise built-in alarms, and how long each may last before its alarm fires. PURE."""
+"""Judges what takes the whole state: services and schedules, and how long their problems may last. PURE."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator
+from functools import partial
 from itertools import islice
 from math import inf
-from typing import NamedTuple
 
-from cluster.records import Deployment, InstanceStatus, LastStatus, RolloutState, ServiceStatus
-from cluster.records.instances import GRACE_S_DEFAULT
+from cluster.network import https
+from cluster.records import Deployment, LastStatus, RolloutState, ServiceStatus
 from cluster.records.jobs import JobState
 from cluster.records.schedules import RunState
 from cluster.records.services import UNABLE
-from cluster.state import ClusterState, InstanceView, ScheduleView, ServiceView
+from cluster.state import ClusterState, ScheduleView, ServiceView
 from cluster.state.stages import is_on_trial
 from cluster.status.health import Health, State, service_health, tasks_health, was_unhealthy, why_unplaced
 from cluster.status.lifecycle import progress_of, wanted_count
+from cluster.status.machines import of_machine
+from cluster.status.problems import BROKEN_S, Problem, ProblemType
+from cluster.status.processes import of_balancers
 from cluster.storage import backups
-from cluster.storage.volumes import SHOWN, Whereabouts, volumes_of_service
-from journal.status import READY_LAG_SLOTS_MAX, NodeStatus
+from cluster.storage.volumes import Whereabouts, volumes_of_service
 
-OF_CLUSTERS, OF_JOURNAL = ("service/", "machine/", "schedule/"), "journal/"
-"""What the subjects begin with."""
 IMPAIRED = (State.UNHEALTHY, State.DEGRADED, State.FAILING, State.FAILED, State.EXITED)
-BROKEN_S = 45.0
 STARTING_S = 600.0
 """Tasks that are on their way, as in a release or after a backup, may take so long."""
 STARVED_S = 3_600.0
-PEER_SILENT_S = 10.0
 SLOW_CRASH_S, CRASHES_WITHIN_S, CRASH_FREE_S = 60.0, 3_600.0, 1_800.0
 
 
-class Problem(NamedTuple):
-    subject: str
-    text: str | None = ""
-    """Empty: there is none. None: nobody knows."""
-    patience_s: float = 0.0
-    is_outage: bool = False
-    """A service has no healthy task."""
-
-
-def of_cluster(state: ClusterState, cluster: str, now: float) -> Iterator[Problem]:
-    """Yield a verdict on each service, machine and schedule."""
-    for service in state.services(cluster):
-        if service.service.status is ServiceStatus.ACTIVE:
-            yield _of_service(state, service, now)
-    for instance in state.instances(cluster):
-        if instance.status is not InstanceStatus.INACTIVE:
-            yield from _of_machine(instance)
-    for schedule in state.schedules(cluster).values():
-        yield _of_schedule(state, schedule, now)
+def of_state(state: ClusterState, now: float) -> Iterator[Problem]:
+    """Yield a verdict on each service, machine, schedule, balancer and certificate."""
+    for cluster in state.clusters:
+        for service in state.services(cluster):
+            if service.service.status is ServiceStatus.ACTIVE:
+                yield _of_service(state, service, now)
+        for view in state.instances(cluster):
+            yield from of_machine(cluster, view.id, view.record, view.alive.record if view.alive else None)
+        for schedule in state.schedules(cluster).values():
+            yield _of_schedule(state, schedule, now)
+    troubles = {name: at.record.troubles for name, at in state.balancer_processes.items()}
+    yield from of_balancers(troubles, has_listeners=bool(state.listeners))
+    for host in sorted(https.wanted_hosts(state)):
+        certificate = https.certificate_of(state, host)
+        text = https.trouble(certificate.record, now) if certificate else None
+        yield ProblemType.CERTIFICATE.of(host, text=text, patience_s=0)
 
 
 def _of_service(state: ClusterState, view: ServiceView, now: float) -> Problem:
     service, name = view.service, f"{view.cluster}/{view.name}"
+    problem = partial(ProblemType.SERVICE.of, view.cluster, view.name)
     health, wanted = service_health(state, view, service.desired_count), wanted_count(view)
     newest = progress_of(view).id
     is_tried_apart = len(service.deployments) > 1 and is_on_trial(view, newest)
@@ -67,10 +63,10 @@ def _of_service(state: ClusterState, view: ServiceView, now: float) -> Problem:
     if (
         not service.desired_count and health.state is State.DEGRADED
     ):  # a daemon's count leaves lost machines out
-        return Problem(f"service/{name}", None)
+        return problem(text=None)
     if not service.desired_count or (healthy >= wanted and health.state not in (State.FAILING, State.EXITED)):
         text = f"service {name} keeps crashing: see `synod ps --all` and `synod logs`"
-        return Problem(f"service/{name}", text if _crashes_slowly(state, view, now) else "")
+        return problem(text=text if _crashes_slowly(state, view, now) else "", patience_s=0)
     count = f"has {healthy} of {service.desired_count} healthy tasks"
     verdict = "keeps failing" if health.state is State.FAILING else count
     text = f"service {name} {verdict} ({health.reason or health.state})"
@@ -81,13 +77,13 @@ def _of_service(state: ClusterState, view: ServiceView, now: float) -> Problem:
         service.health_check_grace_period_seconds or 0,
     )
     if health.state is State.UNHEALTHY and (healthy or (is_releasing and max(ages_s, default=0) < grace_s)):
-        return Problem(f"service/{name}", text, BROKEN_S + grace_s)
+        return problem(text=text, patience_s=BROKEN_S + grace_s)
     is_coming = is_releasing and not is_tried_apart and (live or len(service.deployments) == 1)
     is_down = not (healthy or is_coming or (live and _is_being_backed_up(state, view, now)))
     if health.state in IMPAIRED or is_down or _is_stuck(state, view, now):
-        return Problem(f"service/{name}", text, BROKEN_S, not healthy)
+        return problem(text=text, patience_s=BROKEN_S, is_outage=not healthy)
     is_advancing = is_releasing and healthy and min(ages_s, default=inf) < STARTING_S
-    return Problem(f"service/{name}", None if is_advancing else text, STARTING_S, not healthy)
+    return problem(text=None if is_advancing else text, patience_s=STARTING_S, is_outage=not healthy)
 
 
 def _healthy_by_deployment(state: ClusterState, view: ServiceView) -> Counter[str]:
@@ -161,20 +157,6 @@ def _is_being_backed_up(state: ClusterState, view: ServiceView, now: float) -> b
     )
 
 
-def _of_machine(view: InstanceView) -> Iterator[Problem]:
-    subject, host = f"machine/{view.cluster}/{view.id}", view.record.host
-    name = f"instance {view.id[:SHOWN]}{host and f' on {host}'}"
-    if view.alive is None:
-        yield Problem(subject, f"{name} is lost: its agent is disconnected", GRACE_S_DEFAULT)
-        yield Problem(f"{subject}/disk", None)
-        return
-    alive = view.alive.record
-    yield Problem(subject, alive.trouble and f"{name} is not ready: {alive.trouble}", GRACE_S_DEFAULT)
-    # Upgrade from 1.1.0: its agents send only text.
-    lacks_room = "the disk of" in alive.warning if alive.lacks_room is None else alive.lacks_room
-    yield Problem(f"{subject}/disk", f"{name}: {alive.warning}" if lacks_room else "", BROKEN_S)
-
-
 def _starved_job(state: ClusterState, view: ScheduleView, now: float) -> str:
     """Return the oldest waiting job, if a run had no place until the next was due, or for an hour."""
     active = view.progress.record.active if view.progress else ()
@@ -191,46 +173,14 @@ def _starved_job(state: ClusterState, view: ScheduleView, now: float) -> str:
 
 
 def _of_schedule(state: ClusterState, view: ScheduleView, now: float) -> Problem:
-    name = f"{view.cluster}/{view.name}"
+    name, problem = f"{view.cluster}/{view.name}", partial(ProblemType.SCHEDULE.of, view.cluster, view.name)
     if view.schedule.enabled and (job := _starved_job(state, view, now)):
         text = f"a run of schedule {name} does not start: see `synod job show {job}`, or cancel that job"
-        return Problem(f"schedule/{name}", text, BROKEN_S)
+        return problem(text=text, patience_s=BROKEN_S)
     runs = (view.runs[key].record for key in reversed(view.runs))
     ended = (run for run in runs if run.state in (RunState.SUCCEEDED, RunState.FAILED) and not run.cancelled)
     last = next(ended, None)
     if last is None or last.state is RunState.SUCCEEDED or not view.schedule.enabled:
-        return Problem(f"schedule/{name}")
-    return Problem(
-        f"schedule/{name}", f"the last run of schedule {name} failed{last.reason and f': {last.reason}'}"
-    )
-
-
-def of_journal(statuses: Collection[NodeStatus]) -> Iterator[Problem]:
-    """Yield a verdict on the quorum and on each member's disk; nothing if no leader has answered.
-
-    The leader says who is reachable, so that API processes which reach different nodes agree.
-    """
-    leaders = (status for status in statuses if status.leader == status.node)
-    if (leader := max(leaders, key=lambda status: status.chosen, default=None)) is None:
-        return
-    alarms = {
-        status.node: {alarm.name for alarm in status.alarms if not alarm.is_about_peer} for status in statuses
-    }
-    voters = {member.node: member.endpoint for member in leader.members if member.voter}
-    following = {
-        peer.node
-        for peer in leader.peers
-        if peer.connected and peer.heard_ago_s is not None and peer.heard_ago_s < PEER_SILENT_S
-        if peer.lag <= READY_LAG_SLOTS_MAX and "disk_slow" not in alarms.get(peer.node, ())
-    }
-    failed = sorted(voters.keys() - following - {leader.node})
-    # A single node is a choice. Two are what is left when the dead one of three has been removed.
-    is_at_risk = len(voters) > 1 and 2 * (len(voters) - len(failed) - 1) <= len(voters)
-    named = ", ".join(f"{node} at {voters[node]}" for node in failed)
-    why = f"node {named} is not following" if failed else "it has only two voters; join another server"
-    text = f"the journal would not survive another failure: {why}"
-    yield Problem(f"{OF_JOURNAL}quorum", text if is_at_risk else "", BROKEN_S)
-    for node, endpoint in ((member.node, member.endpoint) for member in leader.members):
-        is_low = not {"disk_full", "disk_nearly_full"}.isdisjoint(alarms.get(node, ()))
-        text = f"the disk of node {node} at {endpoint} is nearly full" if is_low else ""
-        yield Problem(f"{OF_JOURNAL}{node}/disk", text if node in alarms else None, BROKEN_S)
+        return problem(text="")
+    text = f"the last run of schedule {name} failed{last.reason and f': {last.reason}'}"
+    return problem(text=text, patience_s=0)

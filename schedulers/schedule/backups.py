@@ -20,6 +20,7 @@ from cluster.offers.tasks import stopping
 from cluster.records import InstanceStatus, RolloutState, StopCode, VolumeHome
 from cluster.records.backups import Action, BackupPlan, BackupReport, Step
 from cluster.state import ClusterState, TaskView
+from cluster.status.problems import Problem, ProblemType
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, History, RunView
 from cluster.storage.repository_checks import damage
@@ -140,34 +141,39 @@ def _next_start(plan: BackupPlan, past: History) -> tuple[float, int]:
     return min(scheduled, (failed.ended_at + RETRY_S, failed.attempt + 1))
 
 
-def trouble(
-    state: ClusterState, cluster: str, plan: BackupPlan, views: Sequence[RunView], now: float
-) -> tuple[str, float]:
-    """Return why a plan's alarm is raised, or ""; and when to ask again though no run has changed."""
+def of_volume_backups(state: ClusterState, now: float) -> Iterator[Problem]:
+    """Yield a verdict on each plan. API processes ask, so that a missing scheduler raises the alarm too."""
+    for cluster in state.clusters:
+        plans = backups.plans(state, cluster)
+        views = backups.runs(state, cluster) if plans else []
+        for name, plan in plans.items():
+            text = trouble(state, cluster, plan.record, views, now)
+            yield ProblemType.VOLUME_BACKUP.of(cluster, name, text=text, patience_s=0)
+
+
+def trouble(state: ClusterState, cluster: str, plan: BackupPlan, views: Sequence[RunView], now: float) -> str:
+    """Return why a plan's alarm is raised, or ""."""
     past, what = backups.history(plan, views), f"The backup of volume {plan.volume} in cluster {cluster}"
     if past.latest and past.latest.run.error:
-        return f"{what} failed: {past.latest.run.error}", inf
-    if now < (plausible_at := _counted_from(plan, past) - CLOCK_SKEW_S):
+        return f"{what} failed: {past.latest.run.error}"
+    if now < _counted_from(plan, past) - CLOCK_SKEW_S:
         command = f"synod volume backup {plan.volume}"
-        return (
-            f"{what} is dated in the future, so none is due: correct the clocks, and run `{command}`",
-            plausible_at,
-        )
+        return f"{what} is dated in the future, so none is due: correct the clocks, and run `{command}`"
     try:
         missed_at = due_at(plan, past) + LATE_S
     except ExpressionInvalid as error:
-        return f"{what} has an invalid schedule: {error}", inf
+        return f"{what} has an invalid schedule: {error}"
     if past.busy and past.busy.run.action is Action.BACKUP and past.busy.run.created_at <= missed_at:
         missed_at += plan.time_limit_s
     if now < missed_at:
         flaw = _flaw(past.success) if past.success else ""
-        return flaw and f"{what} {flaw}", missed_at
+        return flaw and f"{what} {flaw}"
     try:
         backups.next_backup(state, cluster, plan, views, now)
         why = "no scheduler has started it"
     except BackupRefused as refused:
         why = str(refused)
-    return f"{what} was missed: {why}", now + LATE_S
+    return f"{what} was missed: {why}"
 
 
 def _flaw(success: RunView) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from cluster.status.nodes import of_retention
 from cluster.syntax.sizes import size
 from journal.client import Journal
 from journal.model.retention import DISK_PERCENT, HOURS, KEY, Retention
@@ -12,7 +13,6 @@ from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import misuse, unavailable
 from synod.cli.options import Duration, Number, examples, option
 from synod.cli.output import emit, emit_table
-from synod.cli.status_warnings import retention_warnings
 
 
 @click.group(epilog=examples("synod retention show", "synod retention set --hours 24"))
@@ -31,8 +31,8 @@ def show(target: Target) -> None:
     ]
     columns = ("node", "oldest", "newest", "history", "retention")
     emit_table(target.as_json, {"nodes": [*map(_as_json, statuses)]}, columns, rows, right=columns[:-1])
-    for warning in () if target.as_json else retention_warnings(statuses):
-        click.echo(warning, err=True)
+    for problem in () if target.as_json else of_retention(statuses):
+        click.echo(f"alarm: {problem}", err=True)
 
 
 @retention.command(

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
 
+from cluster.status.problems import Problem
 from cluster.syntax.sizes import size
 from journal.once import statuses
 from journal.security.access import Access, find_access
-from journal.status import Alarm
-from synod.cli.common import find_target, load_local, machine_here, or_machine
+from synod.cli.common import load_local, machine_here, or_machine
 from synod.cli.failures import UNAVAILABLE, unavailable
 from synod.cli.options import (
     Duration,
@@ -27,13 +27,7 @@ from synod.cli.options import (
     timeout_option,
 )
 from synod.cli.output import emit_json, next_table, progress, table, warn
-from synod.cli.status_warnings import (
-    agent_warnings,
-    is_confined,
-    journal_alarms,
-    process_warnings,
-    retention_warnings,
-)
+from synod.cli.status_problems import find_problems
 from synod.local.api import ApiView, view_api
 from synod.local.programs import ProgramView, view_programs
 from synod.local.view import NodeView, votes_of, what_is_missing
@@ -95,15 +89,10 @@ def status(
         views, missing = _wait_ready(partial(cluster.status, timeout_s), wait_s, as_json)
         cluster_id, access = cluster.cluster_id, cluster.access
         api, programs = view_api(cluster, timeout_s), view_programs(cluster, timeout_s)
-    warnings = process_warnings([view.said for view in views if view.said], timeout_s, access)
-    if not is_confined(access):
-        warnings += agent_warnings(views, timeout_s, access)
-    show_views(views, cluster_id, as_json, api, programs, warnings)
+    problems = find_problems({view.endpoint: view.said for view in views if view.said}, timeout_s, access)
+    show_views(views, cluster_id, as_json, api, programs, problems)
     if endpoints is not None and not all(view.said for view in views) and (unasked := _unasked(views)):
         warn(f"the endpoints may be outdated: they lack the members at {', '.join(unasked)}")
-    target = partial(find_target, endpoints, folder, None, timeout_s, as_json, identity, tls)
-    for alarm in () if is_confined(access) else journal_alarms(views, target):
-        click.echo(f"alarm: {alarm}", err=True)
     if missing:
         raise unavailable(f"not ready after {wait_s:g} s: {missing}", "")
     return 0 if any(view.said for view in views) else UNAVAILABLE
@@ -161,7 +150,7 @@ def show_views(
     as_json: bool,
     api: ApiView | None = None,
     programs: Sequence[ProgramView] = (),
-    warnings: Sequence[Alarm] = (),
+    problems: Sequence[Problem] = (),
 ) -> None:
     votes = votes_of(views)
     if as_json:
@@ -170,8 +159,11 @@ def show_views(
         further: dict[str, Any] = {"api": api.as_json()} if api else {}
         if programs:
             further["programs"] = [program.as_json() for program in programs]
-        if warnings:
-            further["warnings"] = [warning._asdict() for warning in warnings]
+        if problems:
+            further["warnings"] = [
+                {"name": problem.name, "text": problem.message, "alarm": problem.alarm or None}
+                for problem in problems
+            ]
         emit_json({"cluster": cluster_id, "leader": leader, "nodes": nodes, **further})
         return
     rows = []
@@ -186,10 +178,8 @@ def show_views(
         rows.append((*place, *facts, health))
     columns = ("node", "endpoint", "pid", "member", "role", "ballot", "revision", "applied", "lag", "disk")
     table((*columns, "health"), rows, right=("node", "pid", "revision", "applied", "lag", "disk"))
-    for alarm in (*_plain_alarms(views), *retention_warnings(view.said for view in views if view.said)):
-        click.echo(alarm, err=True)  # whoever reads the table by a program finds it as it was
-    for warning in warnings:
-        click.echo(f"warning: {warning.text}", err=True)
+    for problem in problems:  # whoever reads the table by a program finds it as it was
+        click.echo(f"{'alarm' if problem.type.is_grave else 'warning'}: {problem}", err=True)
     if ends := [view.said.identity_ends_s for view in views if view.said and view.said.identity_ends_s]:
         modes = " and ".join(sorted({view.said.tls for view in views if view.said and view.said.tls}))
         until = time.strftime("%F %H:%M", time.gmtime(min(ends)))
@@ -203,23 +193,3 @@ def show_views(
     if api is not None:
         click.echo(f"\nECS API  {api.scheme}://{api.endpoint}  pid {api.pid or '-'}  {api.health}")
         click.echo(f"Console  {api.scheme}://{api.endpoint}/console/")
-
-
-def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
-    """Yield what to know of nodes that speak plain."""
-    said = [view.said for view in views if view.said is not None]
-    exposed = (
-        node for node in said if node.tls == "allow" or (node.tls == "off" and not node.reports_unsafe)
-    )
-    if is_open := [str(status.node) for status in exposed]:
-        yield (
-            f"alarm: anyone who reaches {('node' if len(is_open) == 1 else 'nodes')} "
-            f"{', '.join(is_open)} may read, change and delete everything: no identity is required "
-            "(docs/guides/security.md)"
-        )
-    for status in said:
-        if status.plain_callers:
-            yield (
-                f"node {status.node} has {status.plain_callers} plaintext connections,"
-                " which --tls require would close"
-            )

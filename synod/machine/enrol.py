@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives import hashes
 from journal.client import Journal
 from journal.client.join_tokens import signing_fingerprint
 from journal.errors import InvalidRequest, PermissionDenied, Unavailable
+from journal.model.servers import Server
 from journal.model.witness import mark_of
 from journal.once import statuses
 from journal.paxos.changes import AddLearner
@@ -143,7 +144,7 @@ async def _add_learner(folder: MachineFolder, journal: Journal) -> tuple[Machine
             await roster.note(
                 journal,
                 machine.name,
-                roster.Server(here, machine.address, machine.backup_every_s, time.time()),
+                Server(here, machine.address, machine.backup_every_s, time.time()),
             )
             return machine, {each.node: each.endpoint for each in members if each.node != here}
         if here is not None:

@@ -14,6 +14,7 @@ from cluster.ops import machine_name, near
 from cluster.state import InstanceView
 from cluster.status.health import Health, State, instance_health, process_health
 from journal.client import Journal
+from journal.model.servers import SERVERS, Server
 from journal.offers import Delete, Offer
 from journal.once import statuses
 from journal.paxos.changes import Remove
@@ -40,7 +41,7 @@ class Known:
     """A machine, as the journal knows it."""
 
     name: str
-    server: roster.Server | None = None
+    server: Server | None = None
     member: NodeMember | None = None
     instance: InstanceView | None = None
     is_edge: bool = False
@@ -192,7 +193,7 @@ async def expel(journal: Journal, known: Known) -> None:
         await revoke(journal, f"balancer/{known.name}")
         await release(journal, known.name)
     if known.server:
-        gone = Offer((Delete(roster.SERVERS + known.name.encode()),), label=f"machine {known.name} leaves")
+        gone = Offer((Delete(SERVERS + known.name.encode()),), label=f"machine {known.name} leaves")
         # A machine that leaves by itself can do nothing after its revocation; one that is removed is listed
         # until the end, so that the command can be repeated.
         operator = f"operator/{known.name}"

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import json
-import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import suppress
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable
 
 import trio
 
-from cluster.status.backups import LATE_S
 from journal import sync
 from journal.client import ClientConfig, Journal, connect
+from journal.model.servers import SERVERS, Server, read_servers
 from journal.offers import Offer, Put, prefix_range
 from journal.paxos.changes import Promote
 from journal.status import READY_LAG_SLOTS_MAX, NodeMember
@@ -20,18 +17,7 @@ from synod.admin.members import promote, settled, statuses_of
 from synod.machine.folder import MachineFolder
 from synod.machine.voters import next_voter
 
-SERVERS = b"synod/machine/"
 CALL_S = 30.0
-
-
-class Server(NamedTuple):
-    node: int
-    address: str
-    backup_every_s: float
-    backup_due_since: float
-    """When its last backup was verified; before the first, when it joined. Seconds since 1970."""
-    backup_keys: str = ""
-    """Which recovery key opens its last backup, and the newest CA in that."""
 
 
 def on_journal[T](folder: MachineFolder, use: Callable[[Journal], Awaitable[T]]) -> T:
@@ -60,35 +46,13 @@ def sync_journal(folder: MachineFolder) -> sync.SyncJournal:
 
 async def servers(journal: Journal) -> dict[str, Server]:
     """Return the servers by name. A malformed record counts as absent."""
-    found = {}
-    for key, record in (await journal.scan(*prefix_range(SERVERS))).items:
-        with suppress(ValueError, TypeError, KeyError):
-            said = json.loads(record.value)
-            times = float(said["backup_every_s"]), float(said["backup_due_since"])
-            found[key.removeprefix(SERVERS).decode()] = Server(
-                int(said["node"]), str(said["address"]), *times, str(said.get("backup_keys", ""))
-            )
-    return found
+    stored = await journal.scan(*prefix_range(SERVERS))
+    return read_servers((key, record.value) for key, record in stored.items)
 
 
 async def note(journal: Journal, name: str, server: Server) -> None:
     put = Put(SERVERS + name.encode(), json.dumps(server._asdict()).encode())
     await journal.offer(Offer((put,), label=f"machine {name}"))
-
-
-def backup_alarms(known: Iterable[tuple[str, Server]], now: float) -> Iterator[str]:
-    """Yield an alarm for each server that has missed a backup."""
-    for name, server in known:
-        age_s = now - server.backup_due_since
-        if age_s > 2 * server.backup_every_s + LATE_S:
-            yield (
-                f"machine {name} has taken no backup for {age_s / 3600:.1f} hours: `synod machine backup`"
-                f" there says why. If it is gone: `synod machine remove {name}`"
-            )
-
-
-async def late_backups(journal: Journal) -> list[str]:
-    return list(backup_alarms((await servers(journal)).items(), time.time()))
 
 
 async def ready_learners(journal: Journal) -> dict[int, NodeMember]:

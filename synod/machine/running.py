@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from cluster.access.admission import GRANTED, grant_key
 from journal.client import Journal
+from journal.model.servers import Server
 from journal.offers import Delete, Offer, Put
 from journal.once import statuses
 from journal.security.access import find_access
@@ -122,7 +123,7 @@ def look_after(folder: MachineFolder) -> tuple[NodeMember, ...]:
         is_member = any(member.node == machine.node for member in members)
         known = (await roster.servers(journal)).get(machine.name)
         if is_member and (known is None or known.node != machine.node):
-            server = roster.Server(machine.node, machine.address, machine.backup_every_s, time.time())
+            server = Server(machine.node, machine.address, machine.backup_every_s, time.time())
             await roster.note(journal, machine.name, server)
         await encryption.publish(journal, machine)
         return await roster.settle_voters(journal)

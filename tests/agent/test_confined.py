@@ -46,8 +46,8 @@ from cluster.records import (
 )
 from cluster.records.definitions import PINNED
 from cluster.state import TaskView
+from cluster.status.machines import nodes_beside
 from journal.client import connect
-from synod.admin.exposure import nodes_beside
 from synod.local.commands import overridden
 from synod.local.state import free_ports
 from tests.dockerd import Dockerd

@@ -37,7 +37,7 @@ async def test_a_silent_node_is_not_waited_for_once_another_knows_a_scheduler(au
         await trio.sleep(timeout_s if endpoint == "silent" else 0)
         return SimpleNamespace(processes=[SimpleNamespace(program="scheduler")])
 
-    monkeypatch.setattr("cluster.status.processes.warnings", lambda _statuses, _now: ())
+    monkeypatch.setattr("cluster.status.processes.lacks", lambda _statuses, _program: False)
     session = SimpleNamespace(
         journal=SimpleNamespace(endpoints=("silent", "well"), status=status), wall=float
     )

@@ -177,8 +177,8 @@ def test_a_certificate_without_a_route_is_erased_when_it_has_expired(journal):
 
 def test_a_renewal_that_is_not_even_tried_raises_the_alarm():
     certificate = Certificate(host="shop.example", valid_from=0, obtained_at=0, expires_at=90_000)
-    why, late_at = https.trouble(certificate, 60_000)
-    assert not why and "overdue" in https.trouble(certificate, late_at)[0] and late_at < 90_000
+    assert not https.trouble(certificate, 60_000)
+    assert "overdue" in https.trouble(certificate, 60_000 + https.LATE_S)
 
 
 def test_a_supplied_certificate_stays_for_a_route_without_a_host(journal):

@@ -1,11 +1,10 @@
 """Alarms depend on the names that nodes and agents send. Only the text of release 1.1.0 is read."""
 
-from unittest.mock import Mock
-
 import pytest
 
-from cluster.records import Alive
-from cluster.status.workloads import _of_machine, of_journal
+from cluster.records import Alive, ContainerInstance
+from cluster.status.machines import of_machine
+from cluster.status.nodes import of_nodes
 from journal.rpc.client.replies import status_of
 from journal.rpc.pb import journal_pb2 as pb
 from journal.status import Alarm, is_stalled
@@ -22,7 +21,8 @@ def raised_beside(status):
     members = [pb.MemberStatus(node=node, voter=True) for node in (1, 2, 3)]
     peers = [pb.PeerStatus(node=node, connected=True, heard_ago_s=0) for node in (2, 3)]
     leader = status_of(pb.NodeStatus(node=1, leader=1, health="ok", members=members, peers=peers))
-    return [problem.subject for problem in of_journal([leader, status]) if problem.text]
+    problems = (problem for problem in of_nodes([leader, status], 0) if problem.text)
+    return [problem.subject for problem in problems if problem.subject.startswith("journal/")]
 
 
 @pytest.mark.parametrize("text", ["Platte voll", "slow disk; disk full; disk nearly full; cannot commit"])
@@ -75,5 +75,6 @@ def test_a_node_is_stalled_if_it_cannot_commit_or_a_write_hangs():
 )
 def test_rewording_an_agents_warning_changes_no_alarm(warning, lacks_room, is_raised):
     alive = Alive.unpack(Alive(incarnation="1", warning=warning, lacks_room=lacks_room).pack())
-    problems = _of_machine(Mock(id="i", cluster="c", **{"alive.record": alive}))
-    assert ("machine/c/i/disk" in [problem.subject for problem in problems if problem.text]) is is_raised
+    problems = of_machine("c", "i", ContainerInstance(registered_resources=()), alive)
+    subjects = [problem.subject for problem in problems if problem.text]
+    assert subjects == ["machine/c/i/disk" if is_raised else "agent/c/i"]

@@ -1,5 +1,6 @@
 """A cluster whose backups would be lost with its servers, or lack its keys, raises an alarm."""
 
+import json
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -7,10 +8,10 @@ import pytest
 
 from api.cloudwatch.health_alarms import HealthAlarms
 from cluster.autoscaling import built_in
-from cluster.status import backups
-from cluster.status.backups import LATE_S, why_not_copied
+from cluster.status.backups import LATE_S, of_recovery, why_not_copied
 from cluster.status.processes import is_local
 from journal.model.backup_copies import Copy, copy_offer, read_copies
+from journal.model.servers import SERVERS, Server
 from journal.program.places import file_server_of, is_elsewhere, outlives_servers
 from synod.machine.sftp import parse_place
 from tests.agent.world import world
@@ -26,6 +27,13 @@ def test_a_copy_counts_until_the_one_after_the_next_is_late():
     assert why_not_copied(copies, 200 + LATE_S) == ""
     assert "the last went to nas" in why_not_copied(copies, 201 + LATE_S)
     assert "--copy-to" in why_not_copied([], 0)
+
+
+def test_a_servers_backup_is_late_once_one_was_missed():
+    records = {SERVERS + b"db1": json.dumps(Server(1, "10.0.0.1", 3600, 0)._asdict()).encode()}
+    [in_time], [late] = (of_recovery(status("127.0.0.1:1"), records, hours * 3600) for hours in (2, 3))
+    assert not in_time.text and late.alarm == "synod:recovery/backup/db1"
+    assert "db1 has taken no backup for 3.0 hours" in late.text
 
 
 def test_only_a_cluster_on_loopback_needs_no_copy():
@@ -73,14 +81,14 @@ def test_a_place_that_sftp_could_misread_is_refused(text):
 
 
 async def test_the_built_in_alarm_lasts_until_a_backup_is_copied(tmp_path, autojump_clock, monkeypatch):
-    judge = backups.backup_problems
     monkeypatch.setattr(
-        backups, "backup_problems", lambda journal, _status, _now: judge(journal, status("10.0.0.1:1"), 0)
+        "api.cloudwatch.health_alarms.of_recovery",
+        lambda _status, records, _now: of_recovery(status("10.0.0.1:1"), records, 0),
     )
     async with world(tmp_path) as here:
         here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])
-        both = ["synod:journal/backup-copy", "synod:journal/recovery-key"]
+        both = ["synod:recovery/copy", "synod:recovery/key"]
         await here.until(lambda state: sorted(built_in.raised(state)) == both, 80)
         await here.journal.offer(copy_offer(Copy("nas", 0)))
-        await here.until(lambda state: built_in.raised(state) == both[1:], 80)
+        await here.until(lambda state: list(built_in.raised(state)) == both[1:], 80)
         here.nursery.cancel_scope.cancel()

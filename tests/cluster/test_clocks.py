@@ -19,7 +19,7 @@ from cluster.messages.records import Envelope, Queue, Sent
 from cluster.records import Overlap, RunState, ScheduleProgress
 from cluster.records.events import Fired, Rule
 from cluster.state import At
-from cluster.status.processes import warnings
+from cluster.status.processes import of_processes
 from journal.errors import Unavailable
 from journal.model.clocks import Choice, choose
 from journal.model.heartbeats import PROCESSES_MAX, TTL_S, Heartbeat, Heartbeats
@@ -151,7 +151,7 @@ def test_only_a_scheduler_counts_as_one(role, is_listed):
 )
 def test_a_process_is_missing_only_if_the_nodes_asked_would_know_of_it(facts, names):
     status = replace(said(1), **{"leader": 1, "uptime_s": 60.0, "time_ms": int(NOW * 1000), **facts})
-    assert [warning.name for warning in warnings([status], NOW)] == names
+    assert [problem.name for problem in of_processes([status]) if problem.text] == names
 
 
 @pytest.mark.parametrize("changed_at", [NOW, AHEAD])

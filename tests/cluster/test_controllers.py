@@ -236,7 +236,6 @@ WITHIN_S = {
     "alarms": 0.3,
     "composite-alarms": 0.3,
     "backups": 0.3,
-    "backup-alarms": 0.3,
     "health-alarms": 0.3,
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
@@ -276,7 +275,7 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
         "cloudwatch.store.SWEEP_S",
     ):
         monkeypatch.setattr(f"api.{interval}", SWEEP_S)
-    monkeypatch.setattr("cluster.status.workloads.GRACE_S_DEFAULT", 0)
+    monkeypatch.setattr("cluster.status.machines.GRACE_S_DEFAULT", 0)
     monkeypatch.setattr("api.cloudwatch.health_alarms.PAUSE_S", 0)
     monkeypatch.setattr("cluster.measure.buckets.RENEW_S", SWEEP_S)
     async with every_controller(tmp_path) as (here, every):
@@ -291,11 +290,15 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
         )
         await trio.sleep(20)
         assert 1 < journal.attempts < 60 and not journal.has_done("faulty"), "it is retried, calmly"
-        [runtime], [error] = runtimes, runtimes[0].errors()
-        assert error.startswith(f"{name} ") and "planted" in error
+        [runtime], failing = runtimes, 2 if name == "health-alarms" else 1  # a machine's, and a backup's
+        assert [error.startswith(f"{name} ") and "planted" in error for error in runtime.errors()] == [
+            True
+        ] * failing
         samples = {family.name: family.samples for family in metrics_of(runtime)}
-        assert [it.value for it in samples["synod_controller_failing_keys"]] == [1]
-        assert ["planted" in it.labels["error"] for it in samples["synod_controller_error"]] == [True]
+        assert [it.value for it in samples["synod_controller_failing_keys"]] == [failing]
+        assert ["planted" in it.labels["error"] for it in samples["synod_controller_error"]] == [
+            True
+        ] * failing
 
         for offer in work_for_all("healthy"):
             await here.journal.offer(offer)

@@ -14,7 +14,7 @@ from cluster.records import Alive, Claim, ContainerInstance, attributes, resourc
 from cluster.records.balancing import BalancerProcess
 from cluster.records.instances import VersionInfo
 from cluster.state import ClusterState
-from cluster.status.processes import warnings
+from cluster.status.processes import of_processes
 from journal.model.heartbeats import Heartbeat
 from synod.cli.api_client import KeyTarget
 from synod.cli.by_key import _received
@@ -67,7 +67,7 @@ async def test_commands_change_nothing_beside_an_old_program(
         refusal = "no task nothing" if level == 3 else rf"{program} db2 is older than 1\.1\.0\. Upgrade it to"
         with pytest.raises(Refused, match=refusal):
             await cluster.command("admin", "StopTasks", tasks=["nothing"], reason="")
-    assert ("outdated" in [alarm.name for alarm in warnings(listed, 0)]) is (level < 3)
+    assert ("outdated" in [problem.name for problem in of_processes(listed)]) is (level < 3)
 
 
 async def test_no_route_is_added_beside_an_old_balancer(tmp_path, autojump_clock):

@@ -1,17 +1,14 @@
 """Processes report their unsafe settings in heartbeats, and ``synod status`` names them."""
 
-from types import SimpleNamespace
-
-from cluster.status.processes import unsafe_settings
+from cluster.status.nodes import of_settings
 from journal.model.heartbeats import TTL_S, UNSAFE_TTL_S, Heartbeat, Heartbeats
+from tests.support.node_status import said
 
 OPEN = "it serves everybody: give it an identity"
 
 
 def named(now, *nodes):
-    return [
-        alarm.text for alarm in unsafe_settings([SimpleNamespace(unsafe=node.unsafe(now)) for node in nodes])
-    ]
+    return [problem.text for problem in of_settings([said(1, unsafe=node.unsafe(now)) for node in nodes])]
 
 
 def test_setting_of_an_unlisted_process_is_named_between_its_rare_heartbeats():

@@ -225,7 +225,7 @@ async def test_a_service_whose_healthy_tasks_keep_crashing_raises_its_alarm(tmp_
             (first if task.id in first.running() else second).finish(task.id, "main", exit_code=1)
         state = await here.until(built_in.raised)
         later = trio.current_time() + workloads.CRASH_FREE_S
-        assert not any(problem.text for problem in workloads.of_cluster(state, CLUSTER, later))
+        assert not any(problem.text for problem in workloads.of_state(state, later))
 
 
 @pytest.mark.parametrize("is_flapping", [False, True])

@@ -148,7 +148,7 @@ def a_release_waits_for_ever_for_its_image(patch):
 
 @bug("no-alarm", "--first 1 --work scale --faults power_cut")
 def a_lost_machine_raises_no_alarm(patch):
-    patch.setattr("cluster.status.workloads._of_machine", lambda _view: ())
+    patch.setattr("cluster.status.workloads.of_machine", lambda *_: ())
 
 
 @bug("false-alarm", "--first 1 --work good_release --faults")

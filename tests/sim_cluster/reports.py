@@ -108,7 +108,7 @@ class Reports:
 
     def _check_alarms(self):
         site, state, now = self._site, self._site.feed.state, trio.current_time()
-        raised = built_in.raised(state)
+        raised = list(built_in.raised(state))
         if raised and self._work.is_harmless and not site.counts["faults"]:
             self._violate("false-alarm", f"{raised[0]} is raised, and nothing is wrong")
         is_due = {

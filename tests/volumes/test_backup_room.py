@@ -174,7 +174,7 @@ def test_an_unseen_writer_gets_no_second_one_beside_it():
 
 def test_a_backup_excuses_a_stopped_writer_only_while_its_machine_is_there():
     def patience_s():
-        return next(workloads.of_cluster(world.state, C, world.now)).patience_s
+        return next(workloads.of_state(world.state, world.now)).patience_s
 
     stop_writers(world := with_writers(1))
     assert patience_s() == workloads.STARTING_S

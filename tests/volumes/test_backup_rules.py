@@ -142,7 +142,7 @@ class World:
         return backups.run_of(self.state, "c", view.instance, view.id).run
 
     def trouble(self, now):
-        return trouble(self.state, "c", self.records[keys.backup_plan("c", "data")], self.runs, now)[0]
+        return trouble(self.state, "c", self.records[keys.backup_plan("c", "data")], self.runs, now)
 
     def stopping(self):
         return [view.id for view in self.state.tasks("c") if view.desired_status is DesiredStatus.STOPPED]
@@ -349,7 +349,7 @@ def test_a_backup_with_a_future_date_is_an_alarm_until_the_next():
     records = [(key, record.pack(), 1) for key, record in world.records.items()]
     later = Kind.BACKUP_RUN.key("c", "a", "later"), replace(run, created_at=DAY, ended_at=DAY).pack(), 2
     (state := ClusterState()).load([*records, later], 2)
-    assert not trouble(state, "c", PLAN, backups.runs(state, "c"), DAY)[0]
+    assert not trouble(state, "c", PLAN, backups.runs(state, "c"), DAY)
 
 
 def test_a_plan_with_a_future_date_is_an_alarm_until_a_backup_by_command():

@@ -41,7 +41,7 @@ async def test_only_alarms_whose_subject_is_gone_are_forgotten(tmp_path, autojum
         long = "disk/" + "x" * 300
         for subject in (long, "disk/gone", "other"):
             await report(here, subject[:9], subject)
-        while offers := built_in.forget_others(await here.now(), "disk/", [long], trio.current_time()):
+        while offers := built_in.forget_others(await here.now(), ["disk"], [long], trio.current_time()):
             await here.journal.offer_many(offers)
         events = await events_of(here, "synod:disk/gone")
         assert [event["detail"]["state"]["reason"] for event in events] == ["disk/gone", built_in.GONE]
@@ -52,6 +52,6 @@ async def test_only_alarms_whose_subject_is_gone_are_forgotten(tmp_path, autojum
 async def test_the_console_shows_the_reason_to_those_who_may_describe_the_alarm(tmp_path, autojump_clock):
     async with console(tmp_path) as page:
         await report(page.here, "it is full")
-        assert "it is full" in (await page.ask("session"))["warnings"]
+        assert "it is full (synod:disk)" in (await page.ask("session"))["warnings"]
         page.who = user(("Allow", "ecs:*", "*"))
-        assert "it is full" not in (await page.ask("session"))["warnings"]
+        assert "it is full" not in str((await page.ask("session"))["warnings"])

@@ -13,11 +13,14 @@ from cluster.records.events import Endpoint, Webhook, webhook_key
 from cluster.records.schedules import RunState, ScheduledRun
 from cluster.state import At
 from cluster.status import workloads
+from cluster.status.nodes import of_nodes
+from cluster.status.problems import ProblemType
 from journal.status import Alarm
 from tests.agent.world import world
 from tests.api.cloudwatch.test_built_in import report
 from tests.api.virtual import api_process
 from tests.support.controllers import run_controllers
+from tests.support.node_status import said
 
 
 @pytest.mark.slow
@@ -26,7 +29,7 @@ async def test_a_lost_node_of_three_raises_an_alarm_until_it_is_back(tmp_path, a
         here.nodes.has_links = True
         here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])
         await here.nodes.kill(3)
-        assert built_in.raised(await here.until(built_in.raised, 70)) == ["synod:journal/quorum"]
+        assert list(built_in.raised(await here.until(built_in.raised, 70))) == ["synod:journal/quorum"]
         await here.nodes.start(3)
         state = await here.until(lambda state: not built_in.raised(state))
         assert "node 3" in alarms.find_any(state, "synod:journal/quorum").state.reason
@@ -39,8 +42,8 @@ async def test_a_lost_node_of_three_raises_an_alarm_until_it_is_back(tmp_path, a
 def test_the_quorum_is_at_risk_if_several_voters_have_none_to_spare(voters, alive, is_raised):
     members = [Mock(node=node, voter=True) for node in range(voters)]
     peers = [Mock(node=node, connected=node < alive, heard_ago_s=0, lag=0) for node in range(1, voters)]
-    leader = Mock(node=0, leader=0, members=members, peers=peers, alarms=[Alarm("disk_nearly_full", "")])
-    quorum, disk, *unknown = workloads.of_journal([leader])
+    leader = said(0, leader=0, members=members, peers=peers, alarms=[Alarm("disk_nearly_full", "")])
+    quorum, disk, *unknown = (problem for problem in of_nodes([leader], 0) if "journal/" in problem.subject)
     assert bool(quorum.text) == is_raised and disk.text and all(problem.text is None for problem in unknown)
 
 
@@ -56,7 +59,9 @@ def test_a_schedule_is_judged_by_its_last_run_that_has_ended(states, is_raised):
 async def test_one_alarm_stands_for_all_beyond_the_limit(tmp_path, autojump_clock, monkeypatch):
     def verdicts(*_):
         return [
-            workloads.Problem(f"machine/c/{name}", "lost" * (name in lost), 60, is_outage=name == "f")
+            ProblemType.AGENT_AWAY.of(
+                "c", name, text="lost" * (name in lost), patience_s=60, is_outage=name == "f"
+            )
             for name in "abcdef"
         ]
 
@@ -64,7 +69,7 @@ async def test_one_alarm_stands_for_all_beyond_the_limit(tmp_path, autojump_cloc
         return sorted(name.rpartition("/")[2] for name in built_in.raised(state))
 
     monkeypatch.setattr("api.cloudwatch.health_alarms.RAISED_MAX", 2)
-    monkeypatch.setattr(workloads, "of_cluster", verdicts)
+    monkeypatch.setattr("api.cloudwatch.health_alarms.of_state", verdicts)
     async with world(tmp_path) as here:
         await here.journal.offer(offers.create_cluster("c"))
         here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])
@@ -91,7 +96,7 @@ async def test_the_ping_stops_for_an_alarm_and_without_a_scheduler_or_the_journa
         return [call.args[0].url for call in post.call_args_list]
 
     monkeypatch.setattr(pings.webhooks, "post", post := AsyncMock())
-    monkeypatch.setattr(pings, "warnings", warnings := Mock(return_value=[]))
+    monkeypatch.setattr(pings, "lacks", lacks := Mock(return_value=False))
     async with world(tmp_path) as here, api_process(here) as app, trio.open_nursery() as nursery:
         for name in ("chat", "watchdog"):
             endpoint = Endpoint(url=name, signing_key=b"key").pack()
@@ -102,9 +107,9 @@ async def test_the_ping_stops_for_an_alarm_and_without_a_scheduler_or_the_journa
         await report(here, "it is full")
         assert not await pings_in_a_minute()
         await report(here, "")
-        warnings.return_value = [Alarm("no_scheduler", "")]
+        lacks.return_value = True
         assert not await pings_in_a_minute()
-        warnings.return_value = []
+        lacks.return_value = False
         await here.nodes.kill(1)
         assert not await pings_in_a_minute()
         nursery.cancel_scope.cancel()

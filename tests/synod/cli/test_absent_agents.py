@@ -16,7 +16,7 @@ from cluster.status.health import Health, State
 from journal import sync
 from journal.offers import Delete, Offer, Put
 from journal.types import Revision
-from synod.admin import absent_agents
+from synod.cli import status_problems
 from synod.local import LocalCluster
 from synod.machine.leaving import Known
 from tests.support.paced import until
@@ -78,18 +78,20 @@ def test_each_cluster_is_judged_without_reading_its_tasks(
         instance("retired", "a", InstanceStatus.INACTIVE),
         Put(keys.instance("broken", "a"), b"\xff"),
     ]
-    monkeypatch.setattr(absent_agents, "PAGE_KEYS", page_keys)
+    monkeypatch.setattr(status_problems, "PAGE_KEYS", page_keys)
     with sync.connect(cluster.endpoints) as journal:
         journal.offer(Offer(tuple(puts)), timeout_s=60)
-    scan, pages = absent_agents.scan_at(cluster.endpoints[0], cluster.cluster_id, 120, None), []
+    scan, pages = status_problems.scan_at(cluster.endpoints[0], cluster.cluster_id, 120, None), []
 
     def counted(start: bytes, end: bytes, with_values: bool):
         pages.append(start)
         return scan(start, end, with_values)
 
-    alarms = absent_agents.troubles(counted)
+    alarms = status_problems.of_fleet(counted)
     assert [it.text.split()[4] for it in alarms if it.name == "no_agent"] == ["drains", "up-not", "up0"]
-    assert [it.text.split()[4] for it in alarms if it.name == "agent_away"] == ["a"]
+    assert [problem.subject for problem in alarms if problem.name == "agent_away"] == [
+        f"machine/{instance}" for instance in ("drains/a", "up-not/a", "up/a", "up0/e")
+    ]
     assert len(pages) <= 7 * len(names)
     assert not any(b"/task/" in start or b"/away/" in start for start in pages)
 
@@ -107,7 +109,7 @@ def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster:
             keys.instance("ill", id_): record.pack()
             for id_ in ("full", "apart", "well", *map(str, range(12)))
         },
-        absent_agents.BALANCERS + b"edge": BalancerProcess(troubles=("port 80 is taken",)).pack(),
+        status_problems.BALANCERS + b"edge": BalancerProcess(troubles=("port 80 is taken",)).pack(),
     }
     here = ("--dir", str(cluster.folder), "--timeout", "60")
     with sync.connect(cluster.endpoints) as journal:
@@ -116,8 +118,11 @@ def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster:
             status, listed = synod("status", *here), synod("instance", "list", "--cluster-name", "ill", *here)
         finally:
             journal.offer(Offer(tuple(map(Delete, puts))), timeout_s=60)
-    assert "the agent of instance full on db3 is not ready: the disk is full" in status.err
-    assert "the agent of instance 0 on db3 is disconnected" in status.err and "and 2 more" in status.err
+    assert "instance full on db3 is not ready: the disk is full" in status.err
+    assert (
+        "instance 0 on db3 is lost: its agent is disconnected. Start it" in status.err
+        and "and 2 more" in status.err
+    )
     assert "balancer edge: port 80 is taken" in status.err and "instance well" not in status.err
     assert [line.split()[0] for line in listed.out.splitlines() if " ok " in line] == ["well"]
     assert "instance full is not ready: the disk is full" in listed.err
@@ -140,10 +145,11 @@ def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster:
 
 
 def test_its_prefixes_are_those_of_the_keys() -> None:
-    assert keys.alive("c", "i") == absent_agents.CLUSTERS + b"c/" + absent_agents.ALIVE + b"i"
-    assert keys.instance("c", "i") == absent_agents.CLUSTERS + b"c/" + absent_agents.INSTANCE + b"i"
-    assert keys.Kind.BALANCER_PROCESS.key("p") == absent_agents.BALANCERS + b"p"
-    assert keys.Kind.LISTENER.key("l") == absent_agents.LISTENERS + b"l"
+    assert keys.alive("c", "i") == status_problems.CLUSTERS + b"c/" + status_problems.ALIVE + b"i"
+    assert keys.instance("c", "i") == status_problems.CLUSTERS + b"c/" + status_problems.INSTANCE + b"i"
+    assert keys.Kind.BALANCER_PROCESS.key("p") == status_problems.BALANCERS + b"p"
+    assert keys.statuses_of("c", "i") == status_problems.CLUSTERS + b"c/" + status_problems.STATUS + b"i/"
+    assert keys.Kind.LISTENER.key("l") == status_problems.LISTENERS + b"l"
 
 
 def test_status_and_the_list_show_the_reason_of_a_raised_built_in_alarm(
@@ -159,5 +165,5 @@ def test_status_and_the_list_show_the_reason_of_a_raised_built_in_alarm(
         listed = synod("alarm", "list", *here).out
         for name in rules:
             journal.delete(keys.Kind.COMPOSITE_ALARM.key(name))
-    assert warnings == ["warning: about synod:raised"]
+    assert warnings == ["warning: about synod:raised (synod:raised)"]
     assert "synod:raised" in listed and "FALSE" not in listed

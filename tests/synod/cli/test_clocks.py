@@ -28,6 +28,9 @@ from tests.synod.cli.conftest import FAST, Synod
 
 MONTH_S = 30 * 86_400
 
+OF_SETTINGS = ("no_retention", "open_nodes")
+"""Warnings about how these tests start their nodes."""
+
 
 class Process:
     """A `synod` process with a clock of its own; with the machine's if the offset is None."""
@@ -117,7 +120,8 @@ class Machines:
         return done.out + done.err
 
     def warnings(self) -> list[str]:
-        return [each["name"] for each in json.loads(self.synod("status", "--json")).get("warnings", [])]
+        warnings = json.loads(self.synod("status", "--json")).get("warnings", [])
+        return [warning["name"] for warning in warnings if warning["name"] not in OF_SETTINGS]
 
     def would_know(self):
         """Wait until the nodes have run long enough to have heard every process."""

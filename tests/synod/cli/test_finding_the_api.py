@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from journal.model.servers import Server
 from synod.cli import api_client, user
 from synod.cli.common import Target
 from synod.cli.failures import CommandFailed
-from synod.machine import roster
 
 DEFINITION = '{"family": "f", "containerDefinitions": [{"name": "c", "image": "i", "memory": 8}]}'
 
@@ -39,7 +39,7 @@ def test_it_says_when_the_local_cluster_is_not_that_of_other_commands(
 
 
 def test_a_server_whose_api_is_down_is_passed_over(monkeypatch):
-    servers = {node: roster.Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
+    servers = {node: Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
     monkeypatch.setattr(api_client, "with_journal", lambda *_: servers)
     with socket.create_server(("127.0.0.3", 0)) as listener:
         monkeypatch.setattr("synod.machine.plan.API_PORT", port := listener.getsockname()[1])
@@ -52,7 +52,7 @@ def test_a_new_key_does_not_overwrite_the_profile_of_another_cluster(monkeypatch
         monkeypatch.setattr(user, "Profile", lambda _name: SimpleNamespace(settings=settings))
         return user._delivery(Target((), None, 1, False), "me", profile, False, None).settings["endpoint_url"]
 
-    servers = {node: roster.Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
+    servers = {node: Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
     monkeypatch.setattr(api_client, "with_journal", lambda *_: servers)
     monkeypatch.setattr("synod.machine.plan.API_PORT", 1)
     monkeypatch.setattr(user, "with_journal", lambda *_: SimpleNamespace(keys=[SimpleNamespace(id="OWN")]))

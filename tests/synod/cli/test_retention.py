@@ -14,9 +14,9 @@ from botocore.exceptions import ClientError
 
 from api.events import routing
 from cluster.records.events import Routed
+from cluster.status.nodes import of_retention
 from journal.model.retention import Retention
 from journal.sync import connect
-from synod.cli.status_warnings import retention_warnings
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.support.paced import until
@@ -26,7 +26,7 @@ from tests.synod.cli.conftest import FAST, READY_S
 
 @pytest.mark.parametrize(("revision", "warns"), [(0, False), (1, True)])
 def test_unbounded_history_is_reported_only_after_the_first_commit(revision, warns):
-    assert any(retention_warnings([SimpleNamespace(revision=revision, retention=Retention())])) is warns
+    assert any(of_retention([SimpleNamespace(revision=revision, retention=Retention())])) is warns
 
 
 def test_an_older_cluster_keeps_everything_until_one_command_bounds_it(synod, tmp_path):

@@ -23,12 +23,12 @@ from cluster import keys
 from cluster.records import Action, ForwardTo, Listener, Rule
 from journal import sync
 from journal.offers import Delete, Offer, Put, prefix_range
-from synod.admin.absent_agents import LISTENERS
 from synod.cli.api_client import KeyTarget
 from synod.cli.app import run
 from synod.cli.client import call
 from synod.cli.failures import CommandFailed, unavailable
 from synod.cli.profiles import settings_of
+from synod.cli.status_problems import LISTENERS
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan

@@ -24,7 +24,6 @@ from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import Foreground
 from synod.machine.leaving import Known, check_no_member, find
 from synod.machine.plan import ROLES, Machine, options_of
-from synod.machine.roster import Server, backup_alarms
 from synod.machine.tokens import PREFIX, MachineToken, parse_machine_token
 from synod.machine.voters import next_voter
 from tests.support.waiting import until
@@ -66,12 +65,6 @@ def test_voters_grow_from_one_to_three_to_five() -> None:
         seen.append(voters)
     assert seen == [1, 3, 3, 5, 5, 5, 5]
     assert next_voter(4, learners) == 6
-
-
-def test_a_backup_is_alarmed_once_one_was_missed() -> None:
-    known = [("db1", Server(1, "10.0.0.1", 3600, backup_due_since=0))]
-    assert not list(backup_alarms(known, 7200))
-    assert "db1 has taken no backup for 3.0 hours" in next(backup_alarms(known, 3 * 3600))
 
 
 def test_a_host_name_that_two_machines_have_names_neither() -> None:
