@@ -24,6 +24,7 @@ from pathlib import Path
 from journal.model.witness import is_mark
 from journal.util.endpoints import is_endpoint
 from journal.util.files import exists
+from journal.util.text import decode_text
 from synod.machine.plan import SERVER, WORKER, Machine
 
 FOLDER_VARIABLE = "SYNOD_MACHINE_DIR"
@@ -64,7 +65,7 @@ class MachineFolder:
 
     def read(self) -> Machine:
         try:
-            machine = Machine(**json.loads(self.file.read_bytes()))
+            machine = Machine(**json.loads(decode_text(self.file.read_bytes())))
             lists = {name: tuple(getattr(machine, name)) for name in _LISTS}
             machine = Machine(**{**machine._asdict(), **lists})
             for name, value, like in zip(
@@ -86,7 +87,10 @@ class MachineFolder:
         return machine
 
     def endpoints(self) -> tuple[str, ...]:
-        text = self.environment.read_text(errors="replace").strip("\ufeff \r\n")
+        try:
+            text = decode_text(self.environment.read_bytes()).strip()
+        except ValueError as error:
+            raise MachineError(f"{self.environment} is damaged: {error}") from None
         endpoints = tuple(each.strip() for each in text.removeprefix(_ENDPOINTS).split(","))
         if not text.startswith(_ENDPOINTS) or not all(map(is_endpoint, endpoints)):
             raise MachineError(f"{self.environment} is damaged: expected {_ENDPOINTS}HOST:7401,…")
