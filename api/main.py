@@ -42,6 +42,7 @@ from journal.program.skeleton import ProgramOptions, open_program, run_with
 from journal.security.access import Access
 from journal.security.audit import AUDIT_LOG_PATH
 from journal.util.endpoints import endpoint_of
+from journal.util.files import replacing
 from journal.util.lazy import dataclass
 
 UNSAFE_SCAN_S = 30.0
@@ -292,6 +293,5 @@ def _announce(options: ApiOptions, sockets: list[trio.SocketListener], live: Liv
         "api.serves", address=address, url=f"{scheme}://{address}", revision=live.state.revision
     )
     if options.address_file:
-        temporary = options.address_file.with_suffix(".tmp")
-        temporary.write_text(f"{address}\n")
-        temporary.replace(options.address_file)
+        with replacing(options.address_file) as file:
+            file.write(f"{address}\n".encode())

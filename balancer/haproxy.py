@@ -23,7 +23,7 @@ from balancer.clients import FOLDER, patterns
 from balancer.config import FRONTEND, LIST_SUFFIX, MAP_SUFFIX, NO_AUTHORITIES, Config
 from balancer.routing import BACKEND
 from balancer.slots import Address, Slot
-from journal.util.files import exists
+from journal.util.files import exists, replacing
 from journal.util.lazy import dataclass
 
 VERSION_MIN = (2, 6)
@@ -175,9 +175,8 @@ class Haproxy:
         """Keep the files up to date, for whoever reloads HAProxy by hand. Raises ``OSError``."""
         self._write_clients()
         if config.text != self._written:
-            fresh = self._folder / "haproxy.new"
-            fresh.write_text(config.text, "utf-8")
-            fresh.replace(self._folder / "haproxy.cfg")
+            with replacing(self._folder / "haproxy.cfg", temporary=self._folder / "haproxy.new") as new:
+                new.write(config.text.encode())
             self._written = config.text
 
     async def serve(self, config: Config) -> None:
@@ -281,9 +280,8 @@ class Haproxy:
     def _write_clients(self) -> None:
         for file, ranges in list(self._unwritten.items()):
             (self._folder / FOLDER).mkdir(exist_ok=True)
-            fresh = self._folder / "clients.new"
-            fresh.write_text("\n".join((*ranges, "")))
-            fresh.replace(self._folder / file)
+            with replacing(self._folder / file, temporary=self._folder / "clients.new") as new:
+                new.write("\n".join((*ranges, "")).encode())
             del self._unwritten[file]
 
     async def _change_patterns(self, file: str, before: set[str] | None, after: set[str]) -> None:

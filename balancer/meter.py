@@ -27,6 +27,7 @@ from cluster.measure.traffic import balancer_dimension, forwarded, group_dimensi
 from cluster.network.shifts import TWIN, group_named
 from cluster.records import TargetState
 from cluster.state import ClusterState
+from journal.util.files import replacing
 from journal.util.lazy import dataclass
 
 FILE = "counted.json"
@@ -148,10 +149,9 @@ class Meter:
 
     def _save(self) -> None:
         workers = {name: (it.counted, it.last_line) for name, it in self._workers.items()}
-        fresh = self._file.with_suffix(".new")
         try:
-            fresh.write_text(json.dumps([workers, self._sampled_at]))
-            fresh.replace(self._file)
+            with replacing(self._file) as file:
+                file.write(json.dumps([workers, self._sampled_at]).encode())
         except OSError:  # with an old one, the next balancer would count requests again
             with suppress(OSError):
                 self._file.unlink()

@@ -14,6 +14,7 @@ from agent.docker.api import DockerApi
 from agent.logs.engine import EngineLog, find_log, streams
 from agent.mesos.sandbox import STREAMS, home_of
 from agent.supervision.output import Copy
+from journal.util.files import replacing
 
 CURSOR = "cursor"
 """Beside the sandbox: how far the engine's log was copied."""
@@ -45,5 +46,5 @@ class Copies:
             for name, data in zip(STREAMS, pieces, strict=True):
                 if data:
                     Copy(str(home / name), self._bytes_max).write(data)
-            (home / f"{CURSOR}.new").write_bytes(msgpack.packb(reached))
-            (home / f"{CURSOR}.new").replace(home / CURSOR)
+            with replacing(home / CURSOR) as file:
+                file.write(msgpack.packb(reached))

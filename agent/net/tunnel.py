@@ -28,8 +28,7 @@ from agent.decide.tunnel import (
     table_of,
 )
 from agent.net.network import run
-from journal.security.authority import write_atomically
-from journal.util.files import exists
+from journal.util.files import exists, write_atomically
 
 KEY = "wireguard.key"
 """In the agent's directory."""

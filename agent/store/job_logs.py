@@ -161,10 +161,7 @@ class JobLogs:
     def _add_link(self, origin: Origin, packed: bytes) -> None:
         """Logs have a limit of their own, so they are apart from what counts against the team's quota."""
         self._unlink(link := self._link(origin.task, origin.container))
-        try:
-            write_synced(link, packed, f"{link.name}.new")
-        finally:
-            link.with_name(f"{link.name}.new").unlink(missing_ok=True)
+        write_synced(link, packed, f"{link.name}.new")
         self._blobs.link(Owner(f"{origin.team}/logs"), link)
 
     def read(self, task: str, container: str, wanted: Wanted) -> Lines | None:

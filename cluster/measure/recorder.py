@@ -21,6 +21,7 @@ from cluster.measure import frames
 from cluster.measure.history import INTERVAL_S, History, Query, Row, Sample, Shape
 from journal.http import Reply, Request, text
 from journal.security.identity import Role
+from journal.util.files import replacing
 
 FILE = "usage.history"
 READERS = (Role.OPERATOR, Role.API, Role.SCHEDULER)
@@ -147,14 +148,8 @@ class Recorder:
             file.writelines(parts)
 
     def _rewrite(self, parts: list[bytes]) -> None:
-        fresh = self._file.with_suffix(".new")
-        try:
-            with open(fresh, "wb", opener=_open_privately) as file:
-                file.writelines(parts)
-            fresh.replace(self._file)
-        finally:
-            with suppress(OSError):
-                fresh.unlink()
+        with replacing(self._file, 0o600, self._file.with_suffix(".new")) as file:
+            file.writelines(parts)
 
 
 def _open_privately(path: str, flags: int) -> int:

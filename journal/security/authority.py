@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import ipaddress
 import os
 import time
@@ -17,7 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from journal.security.credentials import OWN, TRUSTED, host_name_of
 from journal.security.identity import Identity
-from journal.util.files import sync_path
+from journal.util.files import write_atomically
 
 LIFE = timedelta(days=90)
 AUTHORITY_LIFE = timedelta(days=3650)
@@ -131,25 +130,6 @@ def write_identity(folder: Path, private_key: bytes, certificate: bytes, trusted
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     write_atomically(folder / TRUSTED, b"".join(trusted), 0o644)
     write_atomically(folder / OWN, private_key + certificate, 0o600)
-
-
-def write_atomically(path: Path, data: bytes, mode: int) -> None:
-    """Replace a file atomically and durably. It has the permissions ``mode`` from its creation on."""
-    fresh = path.with_name(f".{path.name}.{os.getpid()}")
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            if os.geteuid() == 0:  # after a renewal with sudo, the directory's owner must still own the file
-                owner = path.parent.stat()
-                with contextlib.suppress(OSError):
-                    os.fchown(descriptor, owner.st_uid, owner.st_gid)
-            file.write(data)
-            file.flush()
-            os.fsync(descriptor)
-        fresh.replace(path)
-    finally:
-        fresh.unlink(missing_ok=True)
-    sync_path(path.parent)
 
 
 def _authority(

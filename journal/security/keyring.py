@@ -15,10 +15,10 @@ from functools import lru_cache
 from pathlib import Path
 
 from journal.errors import InvalidRequest
-from journal.security.authority import Authority, serial_of, write_atomically
+from journal.security.authority import Authority, serial_of
 from journal.security.credentials import CredentialsUnusable
 from journal.security.records import Token, read_token
-from journal.util.files import exists
+from journal.util.files import exists, write_atomically
 
 AUTHORITIES = "authority"
 TOKENS = "tokens"

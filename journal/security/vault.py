@@ -23,8 +23,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from journal.errors import InvalidRequest, VaultClosed
-from journal.security.authority import write_atomically
-from journal.util.files import exists
+from journal.util.files import exists, write_atomically
 
 SEALING = "sealing.keys"
 """The file in a node's identity directory that holds the keys that encrypt secrets."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from journal.security.authority import Authority, write_atomically
+from journal.security.authority import Authority
 from journal.security.credentials import TRUSTED
 from journal.security.identity import owner_of
 from journal.security.keyring import Keyring
@@ -18,6 +18,7 @@ from journal.security.vault import Vault
 from journal.snapshots.file import reading
 from journal.space.record import VERSION, decode, value_of
 from journal.storage.records import CURRENT, SESSION
+from journal.util.files import write_atomically
 
 _OF_SECURE_CLUSTERS = (AUTHORITIES, ENVELOPES, ISSUED)
 

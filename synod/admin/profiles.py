@@ -10,10 +10,9 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from api.auth.policy.principals import KEY_PREFIX
-from journal.security.authority import write_atomically
 from journal.security.credentials import TRUSTED, Credentials
 from journal.security.keyring import Keyring
-from journal.util.files import exists, is_file
+from journal.util.files import exists, is_file, write_atomically
 
 _NAME = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
 

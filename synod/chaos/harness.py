@@ -32,7 +32,7 @@ from journal.program.process import leaves
 from journal.rpc.client.connector import new_connector
 from journal.status import NodeStatus
 from journal.types import NodeId
-from journal.util.files import sync_path
+from journal.util.files import replacing, sync_path
 from journal.util.text import counted
 from synod.admin.members import ensure, promote, settled
 from synod.chaos.clients import ClientFailed, ClientProcess
@@ -99,9 +99,8 @@ class ChaosCluster(LocalCluster):
         return self.folder / f"clock-{node}"
 
     def set_clock(self, node: int, by_s: float) -> None:
-        temporary = self.clock_file(node).with_suffix(".tmp")
-        temporary.write_text(f"{by_s}\n")
-        temporary.replace(self.clock_file(node))
+        with replacing(self.clock_file(node)) as file:
+            file.write(f"{by_s}\n".encode())
 
     def _command(self, name: str, command: Sequence[str]) -> list[str]:
         kind, _, number = name.partition("-")

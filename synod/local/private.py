@@ -10,7 +10,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from journal.util.files import exists
+from journal.util.files import exists, replacing
 lazy from journal.security.exposure_file import EXPOSURE, record_exposure
 
 _OWN = ("cluster.json", "cluster.lock", "provider.lock", "logs", "identity", "node-*", "balancer-*")
@@ -30,10 +30,8 @@ def close_files(folder: Path) -> None:
 
 def replace_privately(path: Path, text: str) -> None:
     """Write a file whole or not at all, for its owner alone. Under sudo, it keeps that owner."""
-    temporary = path.with_suffix(".tmp")
-    with open(temporary, "w", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        file.write(text)
+    with replacing(path, 0o600) as file:
+        file.write(text.encode())
         if os.geteuid() == 0:
             with suppress(OSError):
                 os.fchown(file.fileno(), path.stat().st_uid, -1)
-    temporary.replace(path)

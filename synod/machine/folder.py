@@ -23,7 +23,7 @@ from pathlib import Path
 
 from journal.model.witness import is_mark
 from journal.util.endpoints import is_endpoint
-from journal.util.files import exists
+from journal.util.files import exists, write_atomically
 from journal.util.text import decode_text
 from synod.machine.plan import SERVER, WORKER, Machine
 
@@ -127,7 +127,6 @@ class MachineFolder:
 
 def replace_file(path: Path, text: str) -> None:
     """Write a file that all may read, whole or not at all, unless it has that text."""
-    from journal.security.authority import write_atomically
 
     if not exists(path) or path.read_bytes() != text.encode():
         write_atomically(path, text.encode(), 0o644)

@@ -129,13 +129,13 @@ def full_disk(world):
     world.cluster.kill("balancer-1")
     written = [world.cluster.folder / "balancer-1" / name for name in ("haproxy.new", "clients.new")]
     for file in written:
-        file.unlink(missing_ok=True), file.symlink_to("/dev/full")
+        file.mkdir()  # a failed write would remove a link to /dev/full
     try:
         world.cluster.start_extras()
         yield
     finally:
         for file in written:
-            file.unlink()
+            file.rmdir()
 
 
 @pytest.mark.usefixtures("two_balancers")
@@ -164,11 +164,11 @@ def test_targets_come_and_go_while_a_balancers_disk_is_full_and_a_switch_waits(w
 
 async def test_no_worker_starts_with_a_list_of_clients_that_could_not_be_written(tmp_path):
     haproxy, file = Haproxy(tmp_path), f"{FOLDER}/list"
-    (tmp_path / "clients.new").symlink_to("/dev/full")
+    (tmp_path / "clients.new").mkdir()
     await haproxy.admit({file: frozenset({"10.0.0.1"})})
-    with pytest.raises(OSError, match="No space"):
+    with pytest.raises(IsADirectoryError):
         await haproxy.serve(Mock(text=""))
-    (tmp_path / "clients.new").unlink()
+    (tmp_path / "clients.new").rmdir()
     haproxy.write(Mock(text=""))
     assert "10.0.0.1" in (tmp_path / file).read_text()
 

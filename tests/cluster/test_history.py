@@ -139,14 +139,14 @@ async def test_the_file_stays_small_and_a_restart_loses_nothing(
 async def test_a_full_disk_costs_no_sample_and_the_file_catches_up(
     recording, autojump_clock, monkeypatch, tmp_path
 ):
-    opening = recorder._open_privately
+    opening = os.open
 
-    def full_for_a_while(path, flags):
-        if 20 < trio.current_time() < 200:
+    def full_for_a_while(path, *arguments, **options):
+        if str(path).startswith(str(tmp_path)) and 20 < autojump_clock.current_time() < 200:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        return opening(path, flags)
+        return opening(path, *arguments, **options)
 
-    monkeypatch.setattr(recorder, "_open_privately", full_for_a_while)
+    monkeypatch.setattr(os, "open", full_for_a_while)
     with capture_logs() as logged:
         assert await samples_of(await recording(301)) == 60
     assert [each["event"] for each in logged] == ["usage.unsaved"]

@@ -22,7 +22,7 @@ from journal.rpc.errors import is_hang_up
 from journal.rpc.methods import Method
 from journal.rpc.pb import identity_pb2 as pb
 from journal.security.access import Access
-from journal.security.authority import new_key, write_atomically, write_identity
+from journal.security.authority import new_key, write_identity
 from journal.security.credentials import ALPN, OWN, TRUSTED, UNLISTED, Credentials, Tls, host_name_of
 from journal.security.identity import Role
 from journal.security.keyring import Keyring
@@ -30,7 +30,7 @@ from journal.security.registrar import fingerprint_of
 from journal.security.tokens import JoinToken
 from journal.security.vault import Vault
 from journal.util.endpoints import address_of
-from journal.util.files import exists
+from journal.util.files import exists, write_atomically
 
 CALL_S = 5.0
 INTRODUCE_S = 1.0

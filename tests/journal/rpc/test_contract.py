@@ -30,10 +30,11 @@ from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.guard import Guard
 from journal.security.access import Access
 from journal.security.audit import Audit
-from journal.security.authority import Authority, write_atomically
+from journal.security.authority import Authority
 from journal.security.credentials import TRUSTED, Tls
 from journal.security.records import pack_revoked, revoked_key
 from journal.types import NodeId
+from journal.util.files import write_atomically
 from journal.util.transports import TRANSPORT_VARIABLE, TRANSPORTS
 from tests.journal.rpc.harness import CLUSTER, batch, connector_of, guest, served
 from tests.journal.rpc.secure import made

@@ -31,10 +31,11 @@ from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.grpcio_port import GrpcioPort
 from journal.rpc.server.server import check_transport
 from journal.security.access import Access
-from journal.security.authority import Authority, write_atomically
+from journal.security.authority import Authority
 from journal.security.credentials import TRUSTED, Tls, host_name_of
 from journal.security.identity import Role
 from journal.util.endpoints import endpoint_of
+from journal.util.files import write_atomically
 from journal.util.transports import BUILTIN, GRPCIO
 from tests.journal.rpc.harness import CLUSTER, Default, batch, connector_of, guest, served, served_fake
 from tests.journal.rpc.secure import made
