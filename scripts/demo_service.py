@@ -21,9 +21,9 @@ from rich.table import Table
 
 from cluster.state import ClusterState
 from journal.client import connect
-from scripts.aws_clients import client
 from synod.chaos.invariants import Broken, check_web, shown
 from synod.local import LocalCluster
+from synod.local.aws import client
 from synod.local.processes import ProcessRef
 from synod.local.state import free_ports
 

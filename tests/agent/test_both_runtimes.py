@@ -13,9 +13,9 @@ import pytest
 from agent.volumes.engine import CLUSTER
 from cluster.containers.runtimes import CONTAINER, RUNTIME_LABEL
 from cluster.records.container_hooks import DRAIN_LABEL, IDLE_INTERVAL_LABEL, IDLE_LABEL
-from scripts.aws_clients import client
 from synod.cli.common import find_target, load_state
 from synod.local import LocalCluster
+from synod.local.aws import client
 from tests.dockerd import IMAGE, Dockerd
 from tests.harness.sets import long
 from tests.support.paced import until

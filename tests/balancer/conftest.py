@@ -9,8 +9,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from scripts.aws_clients import client
 from synod.local import LocalCluster
+from synod.local.aws import client
 from synod.local.balancers import balancer_plan
 from synod.local.commands import program_words
 from synod.local.state import free_ports

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from scripts.aws_clients import client
 from synod.local import LocalCluster
 from synod.local.api import wait_api
+from synod.local.aws import client
 from synod.local.state import free_ports
 from tests.support.paced import until
 from tests.synod.cli.conftest import Done, Synod

@@ -12,7 +12,7 @@ import pytest
 
 from agent.disk.created import TEMPORARY
 from journal.sync import connect
-from scripts.aws_clients import client
+from synod.local.aws import client
 from tests.dockerd import IMAGE, dockerd
 from tests.harness.sets import long
 from tests.registry import registry

@@ -12,10 +12,10 @@ import pytest
 
 from balancer.haproxy import Haproxy
 from cluster.records.balancing import IDLE_ATTRIBUTE
-from scripts.aws_clients import client
 from synod.chaos.invariants import steady
 from synod.chaos.traffic import Load, Route
 from synod.local import LocalCluster
+from synod.local.aws import client
 from tests.agent.enclosed.conftest import OUTSIDE, run
 from tests.balancer.world import World, ask, ask_on, connection_to, forward, until
 from tests.dockerd import IMAGE, dockerd

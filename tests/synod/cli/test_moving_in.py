@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from scripts.aws_clients import client
+from synod.local.aws import client
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE, dockerd

@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from scripts.aws_clients import client
 from synod.chaos.invariants import steady
 from synod.local import LocalCluster
 from synod.local.api import wait_api
+from synod.local.aws import client
 from synod.local.state import free_ports
 from tests.balancer.world import OFTEN, WITHIN_S
 from tests.registry import registry

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from scripts.aws_clients import client
 from synod.local import LocalCluster
+from synod.local.aws import client
 from synod.local.state import free_ports
 from synod.local.tasks import supervisors
 from tests.support.paced import until

@@ -20,8 +20,8 @@ from journal import sync
 from journal.offers import prefix_range
 from journal.security.records import TOKENS, read_token
 from schedulers.pools.provider_plan import Timing
-from scripts.aws_clients import client
 from synod.local import LocalCluster, LocalClusterError
+from synod.local.aws import client
 from synod.local.plan import SCHEDULER
 from synod.local.provider import LOCAL_MACHINES_MAX, LocalProvider, confining_runtime
 from synod.local.state import free_ports

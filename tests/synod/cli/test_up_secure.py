@@ -27,10 +27,10 @@ from journal.security.identity import identity
 from journal.security.keyring import Keyring
 from journal.security.records import pack_revoked, revoked_key
 from journal.security.vault import Vault
-from scripts.aws_clients import client
 from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import health
+from synod.local.aws import client
 from synod.local.identities import provide
 from synod.local.state import free_ports
 from tests.harness.sets import in_ci
