@@ -17,7 +17,8 @@ Reading and writing:
 The rules of each subject:
 
 * ``messages``: message queues. ``secrets``: secrets, parameters and tasks' access keys.
-* ``containers``: runtimes, images, confinement and sandboxes. ``autoscaling``: scaling policies and alarms.
+* ``alarms``: CloudWatch's and the built-in ones. ``autoscaling``: scaling policies.
+* ``containers``: runtimes, images, confinement and sandboxes.
 * ``access``: what each role may do, and the check that nodes run. ``storage``: where tasks' data is.
 * ``network``: service discovery, load balancers' targets and security groups.
 * ``fit``: which instances can take a task. ``status``: health, progress, and the list of problems.

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 
 from api.cloudwatch.alarm_rules import SETTLE_S, Reading, decide, end_at, is_whole, proves_alarm, window
-from cluster.autoscaling import alarms
-from cluster.autoscaling.alarms import AlarmView
+from cluster.alarms import alarms
+from cluster.alarms.alarms import AlarmView
 from cluster.controller import Context, Key, Result
 from cluster.controller.runner import Runner
 from cluster.controller.runtime import Calling, Surroundings

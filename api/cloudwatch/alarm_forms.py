@@ -10,7 +10,7 @@ from api.aws.errors import ApiError, shortened
 from api.cloudwatch.alarm_rules import LOOK_BACK_PERIODS, step_of
 from api.cloudwatch.forms import read_metric, read_queries, shown_metric
 from api.stream.alarms import alarm_arn, reason_data
-from cluster.autoscaling.alarms import AlarmView, AnyView, CompositeView
+from cluster.alarms.alarms import AlarmView, AnyView, CompositeView
 from cluster.measure.namespaces import kept_s
 from cluster.measure.queries import cost_problem, problem, statistic_problem
 from cluster.records.alarms import Alarm, BaseAlarm, Comparison, CompositeAlarm, MissingData

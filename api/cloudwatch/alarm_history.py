@@ -1,4 +1,4 @@
-"""DescribeAlarmHistory reads the journal on demand; ``cluster.autoscaling.alarms`` writes the history."""
+"""DescribeAlarmHistory reads the journal on demand; ``cluster.alarms.alarms`` writes the history."""
 
 from __future__ import annotations
 

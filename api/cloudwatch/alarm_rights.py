@@ -16,8 +16,8 @@ from api.cloudwatch.rights import to_read
 from api.core.calls import Call, Needs
 from api.ecs.rights import on_service
 from api.stream.alarms import alarm_arn
+from cluster.alarms import alarms
 from cluster.arn import name_in
-from cluster.autoscaling import alarms
 from cluster.autoscaling.scaling import policy_in
 
 RELATIONS = ("ChildrenOfAlarmName", "ParentsOfAlarmName")

@@ -29,10 +29,10 @@ from api.cloudwatch.forms import METRIC, QUERY, read_metric
 from api.core.calls import Call, commits
 from api.core.quotas import share_refusal
 from api.core.unenforced import require_accepted
+from cluster.alarms import alarms
+from cluster.alarms.alarms import AlarmView, AnyView, CompositeView
+from cluster.alarms.composites import with_descendants
 from cluster.arn import Arn, unscoped
-from cluster.autoscaling import alarms
-from cluster.autoscaling.alarms import AlarmView, AnyView, CompositeView
-from cluster.autoscaling.composites import with_descendants
 from cluster.autoscaling.scaling import policy_at, policy_in, scaled
 from cluster.kinds import Kind
 from cluster.records.alarms import BUILT_IN, Alarm, AlarmState, BaseAlarm, CompositeAlarm, StateValue

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from cluster.autoscaling import alarms, composites
+from cluster.alarms import alarms, composites
 from cluster.controller import Context, Controller, Key, Result
 from cluster.kinds import Kind
 

@@ -10,7 +10,7 @@ from math import inf
 
 import trio
 
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from cluster.controller import Context, Key, Result
 from cluster.controller.runtime import Shelled, Surroundings
 from cluster.keys import Kind

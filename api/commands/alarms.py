@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import trio
 
 from api.commands.session import Json, Session
-from cluster.autoscaling import alarms
-from cluster.autoscaling.alarms import AlarmView, AnyView
+from cluster.alarms import alarms
+from cluster.alarms.alarms import AlarmView, AnyView
 from cluster.measure.catalog import why_never
 from cluster.measure.namespaces import APPLICATION, ECS, NETWORK
 from cluster.measure.reader import open_reader

@@ -13,7 +13,7 @@ from api.console.rows import Json
 from api.console.viewer import JOURNAL
 from api.core.routes import Visit
 from api.stream.alarms import alarm_arn
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from cluster.status.nodes import of_nodes
 from cluster.status.problems import Problem, ProblemType, Source, current
 from journal.client import Journal

@@ -33,7 +33,7 @@ from api.ecs.security_groups import check_network, membership_for
 from api.ecs.staging import check_given, check_stageable, has_old_release, staging_of
 from api.ecs.strategies import check_strategy
 from cluster import offers
-from cluster.autoscaling.composites import with_descendants
+from cluster.alarms.composites import with_descendants
 from cluster.codec import RecordInvalid
 from cluster.deployments.before import unfinished_command
 from cluster.fit.strategies import allowed_pools

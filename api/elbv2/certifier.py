@@ -23,7 +23,7 @@ from api.core.calls import Api
 from api.elbv2.acme_budget import OverBudget, charge, counted_until, payer_of, require_share_of_domain
 from api.elbv2.acme_keys import OrderFailed, certificate_id, new_key, private_key, validity_of
 from cluster import keys
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from cluster.controller import Context, Key, Result
 from cluster.controller.runner import Runner
 from cluster.controller.runtime import Calling, Surroundings

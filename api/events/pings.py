@@ -11,7 +11,7 @@ from api.core.calls import Api
 from api.events import receivers, webhooks
 from api.events.retries import Undelivered
 from api.events.store import WEBHOOK_TABLE
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from cluster.codec import RecordInvalid
 from cluster.status.processes import lacks
 from journal.errors import JournalError

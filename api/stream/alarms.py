@@ -8,8 +8,8 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.stream.event import iso
-from cluster.autoscaling import alarms
-from cluster.autoscaling.alarms import AnyView
+from cluster.alarms import alarms
+from cluster.alarms.alarms import AnyView
 from cluster.keys import Kind, Parsed
 from cluster.records.alarms import AlarmState, CompositeAlarm
 from cluster.records.metrics import MetricQuery

@@ -22,7 +22,7 @@ from api.stream import alarms, batch, jobs, pools
 from api.stream.actions import action
 from api.stream.event import LAST, Event, Position, Type, iso
 from cluster import keys
-from cluster.autoscaling.alarms import AnyView, find_any
+from cluster.alarms.alarms import AnyView, find_any
 from cluster.keys import Kind, NameInvalid, Parsed
 from cluster.pools.provisioning import any_task
 from cluster.records import DeploymentRollout, Rollout, RolloutState

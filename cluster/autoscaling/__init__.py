@@ -1,1 +1,1 @@
-"""Service auto scaling and alarms: those that policies and deployments watch, and built-in ones."""
+"""Service auto scaling: targets and policies."""

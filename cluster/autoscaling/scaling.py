@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from cluster import keys
-from cluster.autoscaling import alarms
+from cluster.alarms import alarms
 from cluster.kinds import Kind
 from cluster.offers.common import label_of, put_if
 from cluster.records import ServiceStatus

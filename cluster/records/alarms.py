@@ -13,7 +13,7 @@ from journal.util.lazy import dataclass
 PERIOD_MIN_S = 10
 EVALUATION_PERIODS_MAX = 1_440
 BUILT_IN = "synod:"
-"""Begins the names of the alarms that Synod raises itself: see ``cluster.autoscaling.built_in``."""
+"""Begins the names of the alarms that Synod raises itself: see ``cluster.alarms.built_in``."""
 
 
 class StateValue(StrEnum):

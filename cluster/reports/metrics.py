@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from cluster.batch.jobs import all_jobs
 from cluster.batch.sharing import standings
 from cluster.records import InstanceStatus, RolloutState, ServiceStatus

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import batched
 
+from cluster.alarms.alarms import find_any
 from cluster.arn import Arn
-from cluster.autoscaling.alarms import find_any
 from cluster.kinds import Kind
 from cluster.network.aliases import connect_of
 from cluster.network.memberships import is_group, network_ids

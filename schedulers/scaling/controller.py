@@ -13,7 +13,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from cluster import keys, offers
-from cluster.autoscaling import alarms
+from cluster.alarms import alarms
 from cluster.autoscaling.scaling import Scaled, delete_scaling, expecting, policy_in, put_scaling, scaled
 from cluster.controller import Context, Key, Result
 from cluster.controller.runner import Runner

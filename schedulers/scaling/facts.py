@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import field
 from typing import NamedTuple
 
-from cluster.autoscaling import alarms
-from cluster.autoscaling.alarms import AlarmView
+from cluster.alarms import alarms
+from cluster.alarms.alarms import AlarmView
 from cluster.autoscaling.scaling import Scaled, policy_at
 from cluster.records import RolloutState
 from cluster.records.alarms import Alarm, Comparison, StateValue

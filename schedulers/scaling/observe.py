@@ -7,8 +7,8 @@ from contextlib import aclosing, asynccontextmanager, suppress
 
 import trio
 
-from cluster.autoscaling import alarms
-from cluster.autoscaling.alarms import AlarmView
+from cluster.alarms import alarms
+from cluster.alarms.alarms import AlarmView
 from cluster.autoscaling.scaling import Scaled, alarms_by_service
 from cluster.controller.runtime import Surroundings
 from cluster.measure import traffic

@@ -11,9 +11,9 @@ work could take the quota that they free.
 
 from __future__ import annotations
 
-from cluster.autoscaling import composites
-from cluster.autoscaling.alarms import AlarmView, CompositeView
-from cluster.autoscaling.composites import with_descendants
+from cluster.alarms import composites
+from cluster.alarms.alarms import AlarmView, CompositeView
+from cluster.alarms.composites import with_descendants
 from cluster.records import DeploymentConfiguration, RolloutState
 from cluster.records.alarms import StateValue
 from cluster.state import ClusterState

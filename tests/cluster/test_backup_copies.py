@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from api.cloudwatch.health_alarms import HealthAlarms
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from cluster.status.backups import LATE_S, of_recovery, why_not_copied
 from cluster.status.processes import is_local
 from journal.model.backup_copies import Copy, copy_offer, read_copies

@@ -8,7 +8,7 @@ import trio
 
 from api.cloudwatch.health_alarms import HealthAlarms
 from api.console.routes import DATA
-from cluster.autoscaling import alarms, built_in
+from cluster.alarms import alarms, built_in
 from cluster.records.alarms import BUILT_IN
 from cluster.status.nodes import of_nodes
 from cluster.status.problems import ProblemType, Source, current, of_alarm

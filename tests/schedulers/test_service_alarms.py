@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from cluster import keys, offers
-from cluster.autoscaling import alarms, composites
+from cluster.alarms import alarms, composites
 from cluster.controller import Context
 from cluster.kinds import Kind
 from cluster.records import DeploymentConfiguration, RolloutState

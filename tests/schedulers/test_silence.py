@@ -13,7 +13,7 @@ from agent.runtime import MemoryRuntime
 from api.cloudwatch.health_alarms import HealthAlarms
 from api.ecs.present import task_version
 from cluster import keys, offers
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from cluster.fit.demands import JOB_DIRECTORIES
 from cluster.measure.task_counts import RUNNING, TaskCounts
 from cluster.records import QueuedRun

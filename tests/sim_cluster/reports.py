@@ -4,7 +4,7 @@ from collections import defaultdict
 
 import trio
 
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from cluster.status.health import State, running_count, service_health
 from cluster.status.volume_rows import volume_rows
 from synod.testing.sim.determinism import sleep

@@ -4,7 +4,7 @@ import random
 
 import trio
 
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from synod.testing.sim import determinism
 from tests.sim_cluster import faults
 from tests.sim_cluster.site import running_site

@@ -14,8 +14,8 @@ from api.cloudwatch.alarm_controller import INCOMPLETE, AlarmController
 from api.ecs.arns import EcsArns
 from api.stream.event import Type
 from api.stream.reading import read_after
-from cluster.autoscaling import alarms
-from cluster.autoscaling.alarms import HISTORY_MAX, find, set_state
+from cluster.alarms import alarms
+from cluster.alarms.alarms import HISTORY_MAX, find, set_state
 from cluster.measure.model import Point, Series, in_periods
 from cluster.measure.reader import Reader
 from cluster.records.alarms import AlarmState

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from cluster.autoscaling import alarms, built_in, composites
+from cluster.alarms import alarms, built_in, composites
 from tests.api.cloudwatch.test_alarms import SIMPLE, events_of, watched
 from tests.api.virtual import Failed
 from tests.support.alarms import alarm

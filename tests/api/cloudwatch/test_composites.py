@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from api.cloudwatch.composite_controller import CompositeController
-from cluster.autoscaling import composites
+from cluster.alarms import composites
 from journal.client import OfferRejected
 from journal.offers import prefix_range
 from tests.api.cloudwatch.test_alarms import SIMPLE, events_of, history, watched

@@ -8,7 +8,7 @@ import trio
 from api.cloudwatch.health_alarms import HealthAlarms
 from api.events import pings
 from cluster import offers
-from cluster.autoscaling import alarms, built_in
+from cluster.alarms import alarms, built_in
 from cluster.records.events import Endpoint, Webhook, webhook_key
 from cluster.records.schedules import RunState, ScheduledRun
 from cluster.state import At

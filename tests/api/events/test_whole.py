@@ -16,7 +16,7 @@ import trio
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 
-from cluster.autoscaling import built_in
+from cluster.alarms import built_in
 from cluster.feed import follow
 from journal.client import connect
 from synod.cli.app import run

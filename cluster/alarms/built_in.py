@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
-from cluster.autoscaling import alarms
-from cluster.autoscaling.alarms import AnyView, CompositeView
+from cluster.alarms import alarms
+from cluster.alarms.alarms import AnyView, CompositeView
 from cluster.kinds import Kind, digest
 from cluster.offers.common import label_of, together
 from cluster.records.alarms import BUILT_IN, AlarmState, CompositeAlarm, StateValue

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from cluster.autoscaling import alarms
-from cluster.autoscaling.alarms import AnyView, CompositeView
+from cluster.alarms import alarms
+from cluster.alarms.alarms import AnyView, CompositeView
 from cluster.records.alarm_rule import parse
 from cluster.records.alarms import AlarmState, StateValue
 from cluster.state import ClusterState

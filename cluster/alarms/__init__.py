@@ -1,0 +1,1 @@
+"""CloudWatch alarms: those on metrics, composite ones, and those that Synod raises itself."""
