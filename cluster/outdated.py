@@ -19,6 +19,8 @@ OLDEST_RELEASE = "1.1.0"
 WAY_FORWARD = f"Upgrade it to {OLDEST_RELEASE} first, or stop the whole cluster and start it on this release"
 OLDEST_AGENTS_ATTRIBUTE = "synod.lends-volumes"
 """Agents register it from that release on. Their version would not do: run from source, they report "0"."""
+OLDEST_BALANCERS_FIELD = b"listenersRevision"
+"""Balancers report it from that release on. This is its name in a record that has not been parsed."""
 ID_SHOWN = 8
 
 

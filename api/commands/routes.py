@@ -45,7 +45,9 @@ def _balancers(state: ClusterState) -> Iterator[Json]:
         at, health = state.balancer_processes.get(name), process_health(state, name)
         yield {
             "name": name,
-            "state": str(State.SERVING if health.state is State.DEGRADED else health.state),  # as released
+            "state": str(
+                State.SERVING if health.state is State.DEGRADED else health.state
+            ),  # scripts test for it
             "at": at.record.reached_at if at else "",
             "holds": len(state.holds.get(name, ())),
             "trouble": health.reason,

@@ -231,7 +231,7 @@ async def _permitted_to_put(session: Session, cluster: str, name: str) -> Cluste
 
 @contextmanager
 def _as_failed() -> Iterator[None]:
-    """Keep the ``kind`` that ``cron add --json`` was released with."""
+    """Keep the ``kind`` that scripts expect of ``cron add --json``."""
     try:
         yield
     except ClusterError as error:

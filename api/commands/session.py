@@ -189,7 +189,7 @@ class Session(ABC):
             self.warn_unknown("cluster", name, list((await self.shown()).state.clusters))
 
     async def require_cluster(self, name: str) -> ClusterState:
-        """The same as an error, ``ClusterNotFound``: for commands that were not released with the warning."""
+        """Return the state, or raise ``ClusterNotFound`` where ``warn_unknown_cluster`` would warn."""
         state = (await self.shown()).state
         if name != DEFAULT_CLUSTER and not state.jobs(name):
             self.find_cluster(state, name)

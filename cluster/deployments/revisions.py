@@ -107,7 +107,7 @@ def resumed(state: ClusterState, view: ServiceView, new: Service) -> Service:
 def rolled_back(service: Service, back: Deployment, now: float) -> Service:
     """Return a service with one of its older deployments PRIMARY again, and with that one's settings.
 
-    If an earlier release replaced ``back``, its registries are not known, and the present ones stay.
+    Data of 0.2.0: the registries of ``back`` are not known, and the present ones stay.
     """
     failed = as_deployed(service)
     others = (it for it in service.deployments[1:] if it.id != back.id)

@@ -10,7 +10,7 @@ from cluster.records.definitions import VOLUME_NAME
 from journal.util.lazy import dataclass
 
 BACKUPS_2 = "synod.backups-2"
-"""The attribute of an instance whose agent knows sizes, retention by period, and ``BackupRun.source``."""
+"""An attribute of every agent. Upgrade from 1.1.0: without it, that release prunes no snapshot."""
 KEEP_MAX = 500
 TIME_LIMIT_S_MAX = 86_400
 TEXT_CHARACTERS_MAX = 2_000

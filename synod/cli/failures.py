@@ -149,7 +149,7 @@ def report(error: BaseException, code: int, as_json: bool) -> None:
         hint = "Give --identity DIR or SYNOD_IDENTITY: see docs/guides/deploy.md."
     if as_json:
         kind = error.kind if isinstance(error, RemoteFailure) else type(error).__name__
-        kind = "CommandFailed" if kind in ("Failed", "Misused", "Rejected") else kind  # as released
+        kind = "CommandFailed" if kind in ("Failed", "Misused", "Rejected") else kind  # its public name
         fault: dict[str, Any] = {"kind": kind, "code": code, "message": message}
         if hint:
             fault["hint"] = hint

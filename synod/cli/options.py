@@ -203,7 +203,7 @@ class InBytes(Size):
 
 
 class TaskMemory(Size):
-    """As released, it takes a bare fraction too."""
+    """A size that may also be a bare fraction, of MiB."""
 
     def exact(self, text: str) -> float | None:
         return units.amount(f"{text}m" if text[-1:].isdigit() else text, units.MIB) or None

@@ -14,6 +14,7 @@ from functools import partial
 
 lazy import msgpack
 
+from cluster.outdated import OLDEST_BALANCERS_FIELD, refusal
 from cluster.status.nodes import of_nodes, of_settings
 from cluster.status.problems import Problem, ProblemType, Source, current
 from cluster.status.processes import is_local, of_balancers
@@ -115,13 +116,19 @@ def scan_at(endpoint: str, cluster: str, timeout_s: float, access: Access | None
 
 def of_fleet(scan: Scan) -> list[Problem]:
     """Return the verdicts on the agents and balancers that are not well."""
-    troubles = {name: _field(value, "troubles") for name, value in _values(scan, BALANCERS).items()}
+    processes = _values(scan, BALANCERS)
+    troubles = {name: _field(value, "troubles") for name, value in processes.items()}
     balancers = of_balancers(
         {name: texts if isinstance(texts, list) else [] for name, texts in troubles.items()},
         has_listeners=bool(troubles) or any(_pairs(scan, LISTENERS, False)),
     )
     agents = (problem for prefix in _clusters(scan) for problem in _of_agents(scan, prefix))
-    return [*agents, *_abridged(list(balancers), "see `synod lb list`")]
+    outdated = (
+        ProblemType.OUTDATED.of(text=refusal(f"balancer {name}"))
+        for name, value in processes.items()
+        if OLDEST_BALANCERS_FIELD not in value
+    )
+    return [*agents, *_abridged([*balancers, *outdated], "see `synod lb list`")]
 
 
 def _raised(scan: Scan) -> dict[str, str]:

@@ -109,7 +109,10 @@ def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster:
             keys.instance("ill", id_): record.pack()
             for id_ in ("full", "apart", "well", *map(str, range(12)))
         },
-        status_problems.BALANCERS + b"edge": BalancerProcess(troubles=("port 80 is taken",)).pack(),
+        status_problems.BALANCERS + b"edge": BalancerProcess(
+            troubles=("port 80 is taken",), listeners_revision=0
+        ).pack(),
+        status_problems.BALANCERS + b"old": BalancerProcess().pack(),
     }
     here = ("--dir", str(cluster.folder), "--timeout", "60")
     with sync.connect(cluster.endpoints) as journal:
@@ -119,6 +122,7 @@ def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster:
         finally:
             journal.offer(Offer(tuple(map(Delete, puts))), timeout_s=60)
     assert "instance full on db3 is not ready: the disk is full" in status.err
+    assert "balancer old is older than 1.1.0" in status.err and "edge is older" not in status.err
     assert (
         "instance 0 on db3 is lost: its agent is disconnected. Start it" in status.err
         and "and 2 more" in status.err
