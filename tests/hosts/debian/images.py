@@ -92,7 +92,7 @@ def copy_source(source: Path, release: str = "") -> None:
     for name in ("docs", "protos"):
         shutil.copytree(ROOT / name, source / name)
     if release:
-        run("tar", "-xf", ROOT / f"tests/released/{release}/source.tar.xz", "-C", source)
+        shutil.unpack_archive(ROOT / f"tests/released/{release}/source.tar.xz", source)
         return
     for package in PACKAGES:
         shutil.copytree(
