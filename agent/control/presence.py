@@ -30,6 +30,7 @@ from journal.connection import NotTrusted
 from journal.errors import JournalError, PermissionDenied, SpaceFull, WrongCluster
 from journal.offers import Offer, Reason, prefix_range
 from journal.types import Revision
+from journal.util.backoff import Backoff
 from journal.util.lazy import dataclass
 
 BACKOFF_S_MIN = 0.2
@@ -222,7 +223,7 @@ class Presence:
         """Stay registered, with ``more`` attributes, and alive until cancelled. Raises ``AgentError``."""
         own = {attribute.name: attribute.value or "" for attribute in self.wanted.attributes}
         self.wanted = replace(self.wanted, attributes=attributes({**own, **more}))
-        backoff = BACKOFF_S_MIN
+        backoff = Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX, self.rng)
         while True:
             try:
                 registration = await self._register()
@@ -231,7 +232,7 @@ class Presence:
                     lease = await held.enter_async_context(self._new_lease())
                     await self._connect(lease, registration)
                     self.lease = lease
-                    backoff = BACKOFF_S_MIN
+                    backoff.reset()
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(self._tell_trouble)
                         nursery.start_soon(self._tell_registration)
@@ -245,8 +246,7 @@ class Presence:
                 self.log.info("registration.conflict", reason=str(rejected))
             except JournalError as error:
                 delayed(self.log, self.journal, "registration.delayed", error)
-            await trio.sleep(backoff * self.rng.uniform(0.5, 1.0))
-            backoff = min(backoff * 2, BACKOFF_S_MAX)
+            await trio.sleep(backoff.next_s())
 
     def _new_lease(self) -> AbstractAsyncContextManager[Lease]:
         return self.journal.lease(self.journal.fleet.scaled_ttl_s(self.ttl_s), cancel_on_loss=False)

@@ -14,6 +14,7 @@ from cluster.network.targets import balanced_services
 from cluster.records import BalancerProcess, Listener, Rule
 from cluster.records.certificates import SECRETS, AcmeSettings, Certificate, host_refusal
 from cluster.state import At, ClusterState
+from journal.util.backoff import doubled_s
 
 SETTINGS = "default"
 """The name of the one record of settings."""
@@ -144,7 +145,7 @@ def _backoff_end(certificate: Certificate, settings: AcmeSettings, now: float) -
         return 0.0
     if certificate.failed_at > now + CLOCK_SLACK_S:
         return 0.0
-    pause_s = DAY_S if failures > HOURLY_FAILURES_MAX else min(RETRY_S[0] * 2 ** (failures - 1), RETRY_S[1])
+    pause_s = DAY_S if failures > HOURLY_FAILURES_MAX else doubled_s(RETRY_S[0], failures - 1, RETRY_S[1])
     return certificate.failed_at + max(certificate.retry_after_s, pause_s * (asked == as_asked(settings)))
 
 
