@@ -21,7 +21,7 @@ The packages, from the top layer down; each may use those below it:
 * ``model``: PURE. Rules and records that nodes and clients share. ``util``: general helpers.
 
 The top-level modules hold shared definitions: ``types``, ``errors``, ``limits``; data formats (``offers``,
-``entries``, ``commits``, ``pages``, ``versions``, ``status``); the interfaces that a node (``ports``) and a
-client (``connection``) depend on; and ``fleet`` (timings that scale with the number of clients).
+``offer_parts``, ``entries``, ``commits``, ``pages``, ``versions``, ``status``); the interfaces that a node
+(``ports``) and a client (``connection``) depend on; and ``fleet`` (timings that scale with the clients).
 ``decoding`` has the hot loops of ``commits``. ``keys`` builds applications' keys from tuples.
 """

@@ -33,6 +33,7 @@ from journal.decoding import commits as commits
 from journal.decoding import matching
 from journal.entries import unpack_offers
 from journal.errors import InvalidRequest, ProtocolViolation
+from journal.offer_parts import OFFERS
 from journal.offers import prefix_range
 from journal.types import Revision
 
@@ -60,7 +61,7 @@ def accepted_offers(entry: bytes, outcome: bytes) -> list[Any]:
     accepted = []
     for batch, verdicts in zip(unpack_offers(entry)[1], not_applied, strict=True):
         skipped = {index for index, _verdict in verdicts}
-        accepted += [offer for index, offer in enumerate(batch[3]) if index not in skipped]
+        accepted += [offer for index, offer in enumerate(batch[OFFERS]) if index not in skipped]
     return accepted
 
 

@@ -27,7 +27,8 @@ lease revoke          ``[7, lease]``
 * ``expect``: key at exactly this modification revision; 0 means that the key must be absent.
 * a range is half-open, ``start <= key < end``; an empty ``end`` means no upper bound.
 
-``gate.unpack_batch`` validates all of this, and every client batch goes through it.
+``gate.unpack_batch`` validates all of this, and every client batch goes through it. ``offer_parts`` names the
+positions.
 
 **The packed verdicts** are one msgpack list: an int for an accepted offer (its revision), ``[]`` for
 ``Expired``, else ``[reason, where, key, revision, label, value, actual, field]``.
@@ -43,6 +44,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from journal.errors import OfferInvalid, ProtocolViolation
+from journal.offer_parts import OFFERS
 from journal.util.lazy import dataclass
 from journal.util.text import printable
 
@@ -341,24 +343,24 @@ def _mutation_to_raw(mutation: Mutation) -> tuple[Any, ...]:
             raise TypeError(f"{type(mutation).__name__} is not a mutation")
 
 
+_MUTATION_CLASSES: Final[Mapping[int, type[Mutation]]] = {
+    PUT: Put,
+    DELETE: Delete,
+    DELETE_RANGE: DeleteRange,
+    ADJUST: Adjust,
+    SET_ADD: SetAdd,
+    SET_REMOVE: SetRemove,
+    LEASE_GRANT: LeaseGrant,
+    LEASE_REVOKE: LeaseRevoke,
+}
+
+
 def _mutation_from_raw(raw: Any) -> Mutation:
-    match raw[0]:
-        case 0:
-            return Put(raw[1], raw[2], raw[3])
-        case 1:
-            return Delete(raw[1])
-        case 2:
-            return DeleteRange(raw[1], raw[2])
-        case 3:
-            return Adjust(raw[1], raw[2], raw[3], raw[4])
-        case 4:
-            return SetAdd(raw[1], raw[2], tuple(raw[3]))
-        case 5:
-            return SetRemove(raw[1], raw[2], tuple(raw[3]))
-        case 6:
-            return LeaseGrant(raw[1], raw[2])
-        case _:
-            return LeaseRevoke(raw[1])
+    """Return a validated mutation. Each class has its fields in the order of its packed parts."""
+    kind, *parts = raw
+    if kind in (SET_ADD, SET_REMOVE):
+        parts[-1] = tuple(parts[-1])
+    return _MUTATION_CLASSES[kind](*parts)
 
 
 def offer_to_raw(sequence: int, offer: Offer) -> tuple[Any, ...]:
@@ -416,7 +418,7 @@ def has_client(batch: bytes) -> bool:
 
 def raw_offers(batch: bytes) -> Sequence[Any]:
     """Decode the offers of a validated batch into nested tuples."""
-    offers: Sequence[Any] = msgpack.unpackb(batch, use_list=False, strict_map_key=False)[3]
+    offers: Sequence[Any] = msgpack.unpackb(batch, use_list=False, strict_map_key=False)[OFFERS]
     return offers
 
 

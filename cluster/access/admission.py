@@ -14,6 +14,7 @@ from typing import Any, Final
 from cluster.access.roles import BINDINGS, PROVIDERS
 from cluster.kinds import NAME, digest
 from journal.errors import InvalidRequest
+from journal.offer_parts import KEY, KIND, PUT_LEASE, PUT_VALUE
 from journal.offers import DELETE
 from journal.security.identity import Role
 from journal.security.policy import Read
@@ -63,11 +64,11 @@ def is_providers(scheduler: str, mutation: Any, read: Read) -> bool:
     """Say whether a scheduler may write this binding, join token or revocation."""
     if not is_granted(read(grant_key(scheduler))):
         return False
-    key = mutation[1]
-    if mutation[0] == DELETE:
+    key = mutation[KEY]
+    if mutation[KIND] == DELETE:
         token = _token(read(key))
         return token is not None and token.role == Role.AGENT and _is_own(scheduler, token.name, read)
-    value, lease = mutation[2], mutation[3]
+    value, lease = mutation[PUT_VALUE], mutation[PUT_LEASE]
     if lease:  # it could undo the write by ending the lease
         return False
     if key.startswith(TOKENS):

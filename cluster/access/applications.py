@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
 from cluster.kinds import Kind
 from journal.model import etcd
+from journal.offer_parts import (
+    GRANT_TTL_MS,
+    KEY,
+    KIND,
+    LEASE_ID,
+    MUTATIONS,
+    PUT_LEASE,
+    PUT_VALUE,
+    RANGE,
+    RANGES,
+    condition_keys,
+)
 from journal.offers import (
     ADJUST,
     DELETE,
@@ -60,35 +72,41 @@ def _may_hold(who: Identity, lease: int) -> str:
 
 def _objections(who: Identity, offer: Any) -> Iterator[str]:
     grant = _honoured(who)
-    _sequence, _label, _at, reads, ranges, expect, mutations = offer
     # A receipt tells what a condition found, so a condition is a read.
-    for key in (*reads, *(key for key, _revision in expect)):
+    for key in condition_keys(offer):
         if not (grant.has(key) or key == etcd.COMPACTED or who.owns_lease(etcd.lease_of(key))):
             yield _refusal(who, "read", key)
-    for start, end in ranges:
+    for start, end in offer[RANGES]:
         yield may_read(who, start, end)
-    if len(mutations) == len(_WITHDRAWAL) and [tuple(each[:2]) for each in mutations] == _WITHDRAWAL:
+    if _is_withdrawal(offer[MUTATIONS]):
         return
-    for mutation in mutations:
-        kind, subject = mutation[:2]
-        if kind == LEASE_GRANT and mutation[2] == MORE_KEYS:  # it grants nothing
+    for mutation in offer[MUTATIONS]:
+        kind = mutation[KIND]
+        if kind == LEASE_GRANT and mutation[GRANT_TTL_MS] == MORE_KEYS:  # it grants nothing
             continue
         if kind in (LEASE_GRANT, LEASE_REVOKE):
-            yield _may_hold(who, subject)
+            yield _may_hold(who, mutation[LEASE_ID])
         elif kind == DELETE_RANGE:
-            if not grant.has_range(subject, mutation[2]):
-                yield _refusal(who, "delete", subject, mutation[2])
-        elif not (grant.has(subject) or _is_marker(mutation)):
-            yield _refusal(who, "write", subject)
-        elif kind == PUT and mutation[3]:
-            yield _may_hold(who, mutation[3])
+            if not grant.has_range(*mutation[RANGE]):
+                yield _refusal(who, "delete", *mutation[RANGE])
+        elif not (grant.has(mutation[KEY]) or _is_marker(mutation)):
+            yield _refusal(who, "write", mutation[KEY])
+        elif kind == PUT and mutation[PUT_LEASE]:
+            yield _may_hold(who, mutation[PUT_LEASE])
+
+
+def _is_withdrawal(mutations: Sequence[Any]) -> bool:
+    return (
+        len(mutations) == len(_WITHDRAWAL)
+        and [(mutation[KIND], mutation[KEY]) for mutation in mutations] == _WITHDRAWAL
+    )
 
 
 def _is_marker(mutation: Any) -> bool:
     """Return whether a mutation marks the lease that it names as one of etcd's API."""
-    return bool(
-        mutation[0] == PUT and mutation[3] and tuple(mutation[1:3]) == (etcd.lease_key(mutation[3]), b"")
-    )
+    if mutation[KIND] != PUT or not mutation[PUT_LEASE]:
+        return False
+    return (mutation[KEY], mutation[PUT_VALUE]) == (etcd.lease_key(mutation[PUT_LEASE]), b"")
 
 
 def _honoured(who: Identity) -> Grant:

@@ -30,6 +30,18 @@ from cluster.records import Cluster, ContainerInstance, DefinitionStatus, Servic
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.records.tasks import TAKEN_IN
 from cluster.secrets import access
+from journal.offer_parts import (
+    EXPECT,
+    KEY,
+    KIND,
+    LEASE_ID,
+    MUTATIONS,
+    PUT_LEASE,
+    PUT_VALUE,
+    RANGE,
+    RANGES,
+    condition_keys,
+)
 from journal.offers import ADJUST, DELETE, DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, PUT, SET_ADD, SET_REMOVE
 from journal.security.identity import Identity, Role
 from journal.security.policy import Caller, Read
@@ -111,26 +123,27 @@ class Roles:
         readable = rights.readable
         if readable is None:
             return ""
-        _sequence, _label, _at, reads, ranges, expect, _mutations = offer
-        for key in [*reads, *[key for key, _revision in expect]]:
+        for key in condition_keys(offer):
             if not readable.has(key):
                 return self.may_read(caller, key, key + b"\0")
-        return next((why for start, end in ranges if (why := self.may_read(caller, start, end))), "")
+        return next((why for start, end in offer[RANGES] if (why := self.may_read(caller, start, end))), "")
 
     def _may_do(self, caller: Caller, rights: _Rights, offer: Any, read: Read) -> str:
-        for mutation in offer[6]:
-            kind, why = mutation[0], ""
+        expect = offer[EXPECT]
+        for mutation in offer[MUTATIONS]:
+            kind, why = mutation[KIND], ""
             if kind in (LEASE_GRANT, LEASE_REVOKE):
-                why = self.may_hold(caller, mutation[1])
+                why = self.may_hold(caller, mutation[LEASE_ID])
             elif kind == DELETE_RANGE:
-                if not rights.writable[DELETE].have(mutation[1], mutation[2]):
-                    case = f"{shown(mutation[1])} up to {shown(mutation[2]) or 'the end'}"
-                    what = f"{caller} may not delete a range of {_kind(mutation[1])} ({case})"
+                start, end = mutation[RANGE]
+                if not rights.writable[DELETE].have(start, end):
+                    case = f"{shown(start)} up to {shown(end) or 'the end'}"
+                    what = f"{caller} may not delete a range of {_kind(start)} ({case})"
                     why = f"{what}: {_any_of(OPERATORS)} may"
-            elif not rights.writable[kind].has(mutation[1]) and not rights.may(mutation, offer[5], read):
-                why = _refused(caller, rights, mutation, offer[5], read)
-            elif kind == PUT and mutation[3]:
-                why = self.may_hold(caller, mutation[3])
+            elif not (rights.writable[kind].has(mutation[KEY]) or rights.may(mutation, expect, read)):
+                why = _refused(caller, rights, mutation, expect, read)
+            elif kind == PUT and mutation[PUT_LEASE]:
+                why = self.may_hold(caller, mutation[PUT_LEASE])
             if why:
                 return why
         return ""
@@ -139,9 +152,9 @@ class Roles:
 def _are_simply_allowed(offers: Sequence[Any], has: Mapping[int, Callable[[bytes], object]]) -> bool:
     """Whether all mutations are of single keys that may be written so, and none names a lease."""
     for offer in offers:
-        for mutation in offer[6]:
-            kind = mutation[0]
-            if kind not in has or not has[kind](mutation[1]) or (kind == PUT and mutation[3]):
+        for mutation in offer[MUTATIONS]:
+            kind = mutation[KIND]
+            if kind not in has or not has[kind](mutation[KEY]) or (kind == PUT and mutation[PUT_LEASE]):
                 return False
     return True
 
@@ -166,8 +179,9 @@ class _Rights:
 
     def may(self, mutation: Any, expect: Iterable[tuple[bytes, int]], read: Read) -> bool:
         """``expect``: what the offer says of keys' revisions."""
-        how, key = _HOW[mutation[0]], mutation[1]
-        if how == "put" and (key, 0) in expect and not mutation[3]:  # with a lease it could delete it later
+        how, key = _HOW[mutation[KIND]], mutation[KEY]
+        # With a lease it could delete the key later.
+        if how == "put" and (key, 0) in expect and not mutation[PUT_LEASE]:
             how = "create"
         return any(
             (how in may or (how == "create" and "put" in may))
@@ -189,37 +203,37 @@ def _is_met(condition: str, name: str, mutation: Any, read: Read) -> bool:
 
 def _is_of_own_task(name: str, mutation: Any, read: Read) -> bool:
     """Whether a line of a service's index is of a task on the caller's instance, or gone."""
-    line = read(mutation[1])
+    line = read(mutation[KEY])
     return line is None or ServiceTask.unpack(line).instance == name
 
 
 def _is_ended(_name: str, mutation: Any, _read: Read) -> bool:
     """Whether a task definition is one that nothing new is started of, and no secret opened for."""
-    definition = TaskDefinition.unpack(mutation[2])
+    definition = TaskDefinition.unpack(mutation[PUT_VALUE])
     return (
         definition.status is DefinitionStatus.INACTIVE
         and definition.registered_by == TAKEN_IN
         and 0 < definition.revision <= TAKEN_IN_REVISION_MAX
-        and keys.task_definition(definition.name) == mutation[1]
+        and keys.task_definition(definition.name) == mutation[KEY]
     )
 
 
 def _is_bare(_name: str, mutation: Any, _read: Read) -> bool:
     """Whether a cluster has the name in its key, and no settings."""
-    at = keys.parse(mutation[1])
-    return at is not None and Cluster.unpack(mutation[2]) == Cluster(cluster_name=at.cluster)
+    at = keys.parse(mutation[KEY])
+    return at is not None and Cluster.unpack(mutation[PUT_VALUE]) == Cluster(cluster_name=at.cluster)
 
 
 def _is_taken_in(_name: str, mutation: Any, _read: Read) -> bool:
     """Whether a task says of itself that an agent entered it: no secret is opened for such a one."""
-    task = Task.unpack(mutation[2])
+    task = Task.unpack(mutation[PUT_VALUE])
     return task.started_by == TAKEN_IN and not task.service
 
 
 def _is_status_of_machine(_name: str, mutation: Any, read: Read) -> bool:
     """Whether nothing but the status changes, of an instance that a pool's provider started."""
-    stored, new = read(mutation[1]), ContainerInstance.unpack(mutation[2])
-    if stored is None or mutation[3] or not new.attribute(MACHINE_ATTRIBUTE):
+    stored, new = read(mutation[KEY]), ContainerInstance.unpack(mutation[PUT_VALUE])
+    if stored is None or mutation[PUT_LEASE] or not new.attribute(MACHINE_ATTRIBUTE):
         return False
     return new == replace(
         ContainerInstance.unpack(stored), status=new.status, status_reason=new.status_reason
@@ -228,7 +242,7 @@ def _is_status_of_machine(_name: str, mutation: Any, read: Read) -> bool:
 
 def _is_of_task_role(_name: str, mutation: Any, read: Read) -> bool:
     """Whether a record is a role without access keys, before and after: only operators manage users."""
-    values = (read(mutation[1]), mutation[2] if mutation[0] == PUT else None)
+    values = (read(mutation[KEY]), mutation[PUT_VALUE] if mutation[KIND] == PUT else None)
     records = (Record.unpack(value).extra for value in values if value is not None)
     return all(fields.get("isRole") is True and not fields.get("keys") for fields in records)
 
@@ -250,7 +264,7 @@ CONDITIONS: Final[Mapping[str, Callable[[str, Any, Read], bool]]] = {
 def _refused(
     caller: Caller, rights: _Rights, mutation: Any, expect: Iterable[tuple[bytes, int]], read: Read
 ) -> str:
-    how, key = _HOW[mutation[0]], mutation[1]
+    how, key = _HOW[mutation[KIND]], mutation[KEY]
     what = f"{caller} may not {how} {_kind(key)} ({shown(key)})"
     if rights.clusters is not None and _rights(rights.who, None).may(mutation, expect, read):
         return f"{what}: it is bound to the clusters {', '.join(rights.clusters) or 'of an empty list'}"

@@ -42,8 +42,23 @@ from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.entry_check import Decoded
 from journal.intake.fair_queue import FairQueue, backlog_share, is_disk_bound_commit
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
-from journal.intake.rewrites import RawOffer, count_tombstones, has_old_condition, rewritten
+from journal.intake.rewrites import count_tombstones, has_old_condition, rewritten
 from journal.limits import Limits
+from journal.offer_parts import (
+    AT,
+    CLIENT,
+    EXPECT,
+    KEY,
+    KIND,
+    LABEL,
+    LEASE_ID,
+    MUTATIONS,
+    OFFERS,
+    RANGES,
+    READS,
+    SEQUENCE,
+    RawOffer,
+)
 from journal.offers import (
     ADJUST,
     DELETE,
@@ -265,7 +280,7 @@ class Admission:
             if part.work > limits.entry_work_max and not self._divide(proposal):
                 break
             raw = part.submission.raw
-            is_deferred = raw.offers[0][2] == DEFERRED_AT and len(raw.offers) == 1
+            is_deferred = raw.offers[0][AT] == DEFERRED_AT and len(raw.offers) == 1
             if is_deferred:  # it must start an entry, with no in-flight write to the keys that it compares
                 self._is_held = not seen and is_written(raw.offers[0], self._writers)
                 if seen or self._is_held:
@@ -355,7 +370,7 @@ class Admission:
     def _may_be_set_aside(self, raw: RawBatch) -> bool:
         """Return whether a batch may wait for long checks. Such batches must leave room for the others."""
         return raw.client in self._aside.clients or (
-            raw.work >= UNKNOWN and any(offer[4] for offer in raw.offers)
+            raw.work >= UNKNOWN and any(offer[RANGES] for offer in raw.offers)
         )
 
     def _waits_for_check(self, part: _Part) -> bool:
@@ -432,7 +447,7 @@ class Admission:
             is_resumed = part.measuring is not None
             steps, part.measuring = part.measuring or self._measure(submission, offer, pending, own), None
             # A retry of an offer that is already decided. Measuring it again would block the queue.
-            is_decided = self._space.seen(submission.raw.client, offer[0]) is not None
+            is_decided = self._space.seen(submission.raw.client, offer[SEQUENCE]) is not None
             footprint = Footprint() if is_decided else _within(steps, work_max - work)
             if footprint is None:
                 if taken:
@@ -506,7 +521,12 @@ class Admission:
         early_verdicts = self._space.early_verdicts(raw.client, raw.base, candidates)
         may_wait = bool(writers) and not part.waited
         if not early_verdicts and not may_wait:
-            keys.extend(mutation[1] for offer in candidates for mutation in offer[6] if mutation[0] in _KEYED)
+            keys.extend(
+                mutation[KEY]
+                for offer in candidates
+                for mutation in offer[MUTATIONS]
+                if mutation[KIND] in _KEYED
+            )
             return part.indexes
         passed: list[int] = []
         for position, index in enumerate(indexes):
@@ -520,7 +540,7 @@ class Admission:
                 self._parked.setdefault(slot, []).append(parked)
                 continue
             passed.append(index)
-            keys.extend(mutation[1] for mutation in offers[index][6] if mutation[0] in _KEYED)
+            keys.extend(mutation[KEY] for mutation in offers[index][MUTATIONS] if mutation[KIND] in _KEYED)
         return part.indexes if len(passed) == len(indexes) else passed
 
     def proposed(self, slot: Slot, proposal: Proposal, now: float) -> None:
@@ -631,7 +651,7 @@ class Admission:
         verdict = explained(verdict)
         if verdict.revision and verdict.reason not in _NO_WINNER_REASONS:
             verdict = replace(verdict, label=self._label_of(Revision(verdict.revision)))
-        self._rejections.append((self._space.revision, raw.client, raw.offers[index][1], verdict))
+        self._rejections.append((self._space.revision, raw.client, raw.offers[index][LABEL], verdict))
         return verdict
 
     def _release(self, submission: Submission) -> None:
@@ -647,12 +667,19 @@ class Admission:
 def _repeats(part: _Part, proposal: Proposal) -> bool:
     """Return whether ``proposal`` has a batch that begins with the same offer id as ``part``."""
     raw = part.submission.raw
-    first = raw.client, raw.offers[part.indexes[0] if part.indexes else 0][0]
-    return bool(raw.client) and any((batch[0], batch[3][0][0]) == first for batch in proposal.batches)
+    first = raw.client, raw.offers[part.indexes[0] if part.indexes else 0][SEQUENCE]
+    return bool(raw.client) and any(
+        (batch[CLIENT], batch[OFFERS][0][SEQUENCE]) == first for batch in proposal.batches
+    )
 
 
 def _revoked_by(raw: RawBatch) -> Sequence[int]:
-    return [mutation[1] for offer in raw.offers for mutation in offer[6] if mutation[0] == LEASE_REVOKE]
+    return [
+        mutation[LEASE_ID]
+        for offer in raw.offers
+        for mutation in offer[MUTATIONS]
+        if mutation[KIND] == LEASE_REVOKE
+    ]
 
 
 def _within[T](steps: Steps[T], work_max: int) -> T | None:
@@ -670,11 +697,11 @@ def _within[T](steps: Steps[T], work_max: int) -> T | None:
 def _conflicting_slot(offer: Any, writers: dict[bytes, Slot]) -> Slot | None:
     """Return the latest slot in flight that writes a key this offer's conditions name."""
     latest: Slot | None = None
-    for key in offer[3]:
+    for key in offer[READS]:
         slot = writers.get(key)
         if slot is not None and (latest is None or slot > latest):
             latest = slot
-    for key, _revision in offer[5]:
+    for key, _revision in offer[EXPECT]:
         slot = writers.get(key)
         if slot is not None and (latest is None or slot > latest):
             latest = slot

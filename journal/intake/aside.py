@@ -13,7 +13,8 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Hashable
 
-from journal.intake.rewrites import RangeCheck, RawOffer
+from journal.intake.rewrites import RangeCheck
+from journal.offer_parts import RawOffer
 from journal.offers import Rejected
 from journal.space import Space
 

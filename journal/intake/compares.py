@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from journal.limits import KEY_BYTES_MAX
+from journal.offer_parts import AT, RANGES, READS, RawOffer, with_parts
 from journal.offers import INT64_MAX, Offer
 from journal.space import Record, Space
 from journal.types import Revision
@@ -84,17 +85,17 @@ def deferred(offer: Offer, compares: Sequence[Compare]) -> Offer | None:
 
 def is_written(offer: Sequence[Any], keys: Collection[bytes]) -> bool:
     """Return whether any of ``keys`` lies in a range that the raw ``offer`` compares (see ``deferred``)."""
-    return any(start <= key < end for start, end in offer[4][:COMPARES_MAX] for key in keys)
+    return any(start <= key < end for start, end in offer[RANGES][:COMPARES_MAX] for key in keys)
 
 
-def resolved(offer: tuple[Any, ...], space: Space) -> tuple[Any, ...]:
+def resolved(offer: RawOffer, space: Space) -> RawOffer:
     """Evaluate the compares of a raw offer from ``deferred``. If they hold, return it conditional on the
     current revision; otherwise unchanged, so that the fold rejects it."""
-    sequence, label, _at, reads, ranges, expect, mutations = offer
+    reads, ranges = offer[READS], offer[RANGES]
     if 0 < len(reads) == len(ranges) <= COMPARES_MAX and all(
         _holds(key, start, end, space) for key, (start, end) in zip(reads, ranges, strict=True)
     ):
-        return sequence, label, space.revision, (), ranges, expect, mutations
+        return with_parts(offer, {AT: space.revision, READS: ()})
     return offer
 
 

@@ -21,6 +21,23 @@ from typing import Any, Final
 import msgpack
 
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX, FOLD_VALUE_BYTES_MAX, Limits
+from journal.offer_parts import (
+    ADJUST_DELTAS,
+    EMPTY_OFFER,
+    EXPECT,
+    KEY,
+    KIND,
+    LABEL,
+    MUTATIONS,
+    OFFERS,
+    PUT_VALUE,
+    RANGE,
+    SEQUENCE,
+    SET_FIELD,
+    SET_MEMBERS,
+    RawOffer,
+    with_parts,
+)
 from journal.offers import (
     ADJUST,
     DELETE_RANGE,
@@ -94,19 +111,19 @@ class Growth:
     def follow(self, batches: Sequence[Sequence[Any]]) -> Growth:
         """Add the mutations of the batches appended to ``batches`` since the last call; return ``self``."""
         for batch in batches[self._batches :]:
-            for offer in batch[3]:
-                for mutation in offer[6]:
+            for offer in batch[OFFERS]:
+                for mutation in offer[MUTATIONS]:
                     self.add(mutation)
         self._batches = len(batches)
         return self
 
     def add(self, mutation: Sequence[Any]) -> None:
-        kind, key = mutation[:2]
+        kind, key = mutation[KIND], mutation[KEY]
         if kind == PUT:
-            self._put[key] = max(self._put.get(key, 0), len(mutation[2]))
+            self._put[key] = max(self._put.get(key, 0), len(mutation[PUT_VALUE]))
         elif kind in _COMPUTING:
-            added = len(msgpack.packb(mutation[3])) if kind == SET_ADD else 0
-            for name in mutation[2] if kind == ADJUST else (mutation[2],):
+            added = len(msgpack.packb(mutation[SET_MEMBERS])) if kind == SET_ADD else 0
+            for name in mutation[ADJUST_DELTAS] if kind == ADJUST else (mutation[SET_FIELD],):
                 if (key, name) not in self._fields:
                     self._fields.add((key, name))
                     added += len(msgpack.packb(name)) + _NUMBER_BYTES
@@ -132,14 +149,15 @@ def measure(
     footprint = Footprint()
     sizes: dict[bytes, int] = {}
     counted = RangeSet()
-    for mutation in offer[6]:
-        kind, key = mutation[:2]
+    for mutation in offer[MUTATIONS]:
+        kind = mutation[KIND]
         if kind == DELETE_RANGE:
-            for start, end, is_counted in counted.parts(key, mutation[2]):
+            for start, end, is_counted in counted.parts(*mutation[RANGE]):
                 if not is_counted:
                     yield from _count_range(space, start, end, footprint, limits)
-            counted.add(key, mutation[2])
+            counted.add(*mutation[RANGE])
         elif kind < LEASE_GRANT:
+            key = mutation[KEY]
             if key not in sizes:
                 size = len(space.versions.current(key)[PAYLOAD])
                 footprint.replaced_bytes += size
@@ -166,9 +184,9 @@ def replaced(offers: Sequence[Sequence[Any]], space: Space, bytes_max: int) -> i
         return sum(map(len, map(_PAYLOAD, records)))
     size = 0
     for offer in offers:
-        for mutation in offer[6]:
-            if mutation[0] < LEASE_GRANT:
-                size += len((cached(mutation[1]) or load(mutation[1]))[PAYLOAD])
+        for mutation in offer[MUTATIONS]:
+            if mutation[KIND] < LEASE_GRANT:
+                size += len((cached(mutation[KEY]) or load(mutation[KEY]))[PAYLOAD])
         if size > bytes_max:
             break
     return size
@@ -195,9 +213,10 @@ def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, l
         yield len(rows) * ROW_WORK + (footprint.bytes - before) // BYTES_PER_WORK
 
 
-def stand_in(offer: Sequence[Any], limit: str) -> tuple[Any, ...]:
+def stand_in(offer: Sequence[Any], limit: str) -> RawOffer:
     """Return the always-rejected offer that is proposed in place of one that exceeds ``limit``."""
-    return offer[0], offer[1], 0, (), (), ((_STAND_IN + limit.encode(), INT64_MAX),), ()
+    expect = ((_STAND_IN + limit.encode(), INT64_MAX),)
+    return with_parts(EMPTY_OFFER, {SEQUENCE: offer[SEQUENCE], LABEL: offer[LABEL], EXPECT: expect})
 
 
 def explained(verdict: Rejected) -> Rejected:

@@ -24,6 +24,22 @@ from journal.limits import (
     LEASE_TTL_MS_MIN,
     Limits,
 )
+from journal.offer_parts import (
+    ADJUST_DELTAS,
+    ADJUST_MAXIMUM,
+    ADJUST_MINIMUM,
+    GRANT_TTL_MS,
+    KEY,
+    KIND,
+    LEASE_ID,
+    PUT_LEASE,
+    PUT_VALUE,
+    RANGE_END,
+    RANGE_START,
+    SEQUENCE,
+    SET_FIELD,
+    SET_MEMBERS,
+)
 from journal.offers import (
     ADJUST,
     DELETE,
@@ -147,14 +163,14 @@ def _check_offers(client: bytes, acked: int, offers: tuple[Any, ...], limits: Li
     work = count = len(offers)
     while (index := plain.check(offers, index, sequence_min, sequence_end, value_max, bool(client))) < count:
         if client and index:
-            sequence_min = max(sequence_min, offers[index - 1][0] + 1)
+            sequence_min = max(sequence_min, offers[index - 1][SEQUENCE] + 1)
         offer = offers[index]
         if not _passes_fast_check(offer, sequence_min, sequence_end, limits):
             _check_offer(f"offers[{index}]", offer, sequence_min, sequence_end, limits)
         cost = work_of(offer)
         work += cost - PLAIN
         if client:
-            sequence_min = offer[0] + 1
+            sequence_min = offer[SEQUENCE] + 1
         index += 1
         yield cost
     return work
@@ -233,9 +249,9 @@ def _passes_fast_check(offer: Any, sequence_min: int, sequence_end: int, limits:
             return False
     value_max = limits.value_bytes_max
     for mutation in mutations:
-        if type(mutation) is not tuple or not mutation or type(mutation[0]) is not int:
+        if type(mutation) is not tuple or not mutation or type(mutation[KIND]) is not int:
             return False
-        kind, size = mutation[0], len(mutation)
+        kind, size = mutation[KIND], len(mutation)
         if kind == PUT and size == 4:
             _kind, key, value, lease = mutation
             if type(value) is not bytes or len(value) > value_max:
@@ -243,12 +259,12 @@ def _passes_fast_check(offer: Any, sequence_min: int, sequence_end: int, limits:
             if type(lease) is not int or not 0 <= lease <= UINT64_MAX:
                 return False
         elif kind == DELETE and size == 2:
-            key = mutation[1]
+            key = mutation[KEY]
         elif (kind == LEASE_REVOKE and size == 2) or (kind == LEASE_GRANT and size == 3):
-            ttl_ms = mutation[2] if size == 3 else LEASE_TTL_MS_MIN
+            ttl_ms = mutation[GRANT_TTL_MS] if size == 3 else LEASE_TTL_MS_MIN
             if type(ttl_ms) is not int or not LEASE_TTL_MS_MIN <= ttl_ms <= LEASE_TTL_MS_MAX:
                 return False
-            if type(mutation[1]) is not int or not 0 < mutation[1] <= UINT64_MAX:
+            if type(mutation[LEASE_ID]) is not int or not 0 < mutation[LEASE_ID] <= UINT64_MAX:
                 return False
             continue
         else:
@@ -275,22 +291,26 @@ def _check_mutation(where: str, mutation: Any, limits: Limits) -> int:
     """Check one mutation and return how many operations it counts for."""
     if type(mutation) is not tuple or not mutation:
         raise OfferInvalid(where, "must be a list that begins with the kind of mutation")
-    kind = mutation[0]
+    kind = mutation[KIND]
     if type(kind) is not int or kind not in _SHAPES:
         raise OfferInvalid(where, f"unknown kind of mutation {_short(kind)}: must be 0 to {len(_SHAPES) - 1}")
     if len(mutation) != _LENGTHS[kind]:
         raise OfferInvalid(where, f"must be a list of {_SHAPES[kind]}")
     if kind == DELETE_RANGE:
-        _check_range(where, mutation[1], mutation[2])
+        _check_range(where, mutation[RANGE_START], mutation[RANGE_END])
         return 1
     if kind >= LEASE_GRANT:
-        _check_number(f"{where}.lease", mutation[1], low=1, high=UINT64_MAX)
-        if kind == LEASE_GRANT and not (type(mutation[2]) is int and mutation[2] == MORE_KEYS):
-            _check_number(f"{where}.ttl_ms", mutation[2], low=LEASE_TTL_MS_MIN, high=LEASE_TTL_MS_MAX)
+        _check_number(f"{where}.lease", mutation[LEASE_ID], low=1, high=UINT64_MAX)
+        if kind == LEASE_GRANT and not (
+            type(mutation[GRANT_TTL_MS]) is int and mutation[GRANT_TTL_MS] == MORE_KEYS
+        ):
+            _check_number(
+                f"{where}.ttl_ms", mutation[GRANT_TTL_MS], low=LEASE_TTL_MS_MIN, high=LEASE_TTL_MS_MAX
+            )
         return 1
-    _check_key(f"{where}.key", mutation[1])
+    _check_key(f"{where}.key", mutation[KEY])
     if kind == PUT:
-        value, lease = mutation[2:]
+        value, lease = mutation[PUT_VALUE], mutation[PUT_LEASE]
         if type(value) is not bytes:
             raise OfferInvalid(f"{where}.value", f"must be bytes, not {type(value).__name__}")
         if len(value) > limits.value_bytes_max:
@@ -300,9 +320,11 @@ def _check_mutation(where: str, mutation: Any, limits: Limits) -> int:
         _check_number(f"{where}.lease", lease, high=UINT64_MAX)
         return 1
     if kind == ADJUST:
-        return _check_adjust(where, mutation[2], mutation[3], mutation[4])
+        return _check_adjust(
+            where, mutation[ADJUST_DELTAS], mutation[ADJUST_MINIMUM], mutation[ADJUST_MAXIMUM]
+        )
     if kind != DELETE:
-        return _check_members(where, mutation[2], mutation[3])
+        return _check_members(where, mutation[SET_FIELD], mutation[SET_MEMBERS])
     return 1
 
 

@@ -31,6 +31,18 @@ import msgpack
 
 from journal.intake.footprint import BYTES_PER_WORK, ROW_WORK, ROWS_TOGETHER
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX, Limits
+from journal.offer_parts import (
+    AT,
+    EMPTY_OFFER,
+    EXPECT,
+    KEY,
+    KIND,
+    MUTATIONS,
+    RANGE,
+    RANGES,
+    RawOffer,
+    with_parts,
+)
 from journal.offers import DELETE, DELETE_RANGE, PUT, Reason, Rejected
 from journal.space import Folded, Space
 from journal.space.attempt import Attempt
@@ -63,7 +75,6 @@ DELETE_BYTES: Final = 5
 
 _MARK: Final = b"the leader rewrote this offer: "
 
-RawOffer = tuple[Any, ...]
 Ranges = Sequence[Sequence[bytes]]
 
 
@@ -73,11 +84,11 @@ def count_tombstones(offer: RawOffer, space: Space, worthwhile: set[bytes]) -> S
     Counting costs more than the rewrite of an empty range. So ``worthwhile`` caches hashes of the ranges that
     had enough tombstones, until the next compaction. An outdated entry costs only a needless rewrite.
     """
-    ranges = [mutation[1:] for mutation in offer[6] if mutation[0] == DELETE_RANGE]
+    ranges = [mutation[RANGE] for mutation in offer[MUTATIONS] if mutation[KIND] == DELETE_RANGE]
     # Entries that are in flight may yet push ``at`` out of the older half of the index of recent keys.
     floor = space.conditions.recent_floor
-    if floor and space.compacted <= offer[2] < (floor + space.revision) / 2:
-        ranges += offer[4]
+    if floor and space.compacted <= offer[AT] < (floor + space.revision) / 2:
+        ranges += offer[RANGES]
     if not ranges:
         return False, 0
     if (digest := sha256(msgpack.packb([space.compacted, *ranges])).digest()) in worthwhile:
@@ -93,7 +104,7 @@ def count_tombstones(offer: RawOffer, space: Space, worthwhile: set[bytes]) -> S
 
 def has_old_condition(offer: RawOffer, space: Space) -> bool:
     """Return whether the fold would scan the ranges of a raw offer's condition."""
-    return bool(offer[4]) and space.compacted <= offer[2] < space.conditions.recent_floor
+    return bool(offer[RANGES]) and space.compacted <= offer[AT] < space.conditions.recent_floor
 
 
 class RangeCheck:
@@ -103,15 +114,15 @@ class RangeCheck:
         self.result: bool | Rejected | None = None
         """True if no key in the ranges changed after ``at``, a permanent rejection if one did, False if that
         takes too many records to tell, and None while the check is unfinished."""
-        self._at, self._ranges, self._space = offer[2], offer[4], space
+        self._at, self._ranges, self._space = offer[AT], offer[RANGES], space
         self._revision = space.revision  # it has seen all slots up to this one
         self._steps = _check_ranges(self._at, self._ranges, space)
 
     def answers(self, offer: RawOffer) -> bool:
         """Return whether ``result`` holds, or will hold, for a raw ``offer`` in the present state."""
-        if self._revision != self._space.revision or offer[4] != self._ranges:
+        if self._revision != self._space.revision or offer[RANGES] != self._ranges:
             return False
-        return bool(offer[2] >= self._at if self.result is True else offer[2] == self._at)
+        return bool(offer[AT] >= self._at if self.result is True else offer[AT] == self._at)
 
     def advance(self, work_max: int) -> None:
         """Do about ``work_max`` of the remaining work. No slot may be partly folded."""
@@ -144,7 +155,7 @@ def rewritten(
     result counts only if ``offer`` then passes the early check, which covers its id, its reads, and a
     compaction beyond its ``at``.
     """
-    sequence, label, at, reads, ranges, expect, mutations = offer
+    at, mutations = offer[AT], offer[MUTATIONS]
     if isinstance(is_unchanged, Rejected):
         # The key may have changed again, even before this offer came to share the check.
         return replace(is_unchanged, revision=space.versions.current(is_unchanged.key)[MODIFIED])
@@ -154,23 +165,23 @@ def rewritten(
     groups, _work = yield from _bounded(_replacements(mutations, space, bytes_max), DELETES_WORK_MAX)
     if groups is not None and groups != [[mutation] for mutation in mutations]:
         mutations = yield from _with_same_verdict(mutations, groups, space)
-    if (at, mutations) == (offer[2], offer[6]) or space.get((mark := _mark(offer))[0]) is not None:
+    if (at, mutations) == (offer[AT], offer[MUTATIONS]) or space.get((mark := _mark(offer))[0]) is not None:
         return offer
-    return sequence, label, at, reads, ranges, (*expect, mark), mutations
+    return with_parts(offer, {AT: at, EXPECT: (*offer[EXPECT], mark), MUTATIONS: mutations})
 
 
 def is_rewrite_of(logged: RawOffer, offer: RawOffer) -> bool:
     """Return whether the leader proposed ``logged`` in place of ``offer``."""
-    return bool(logged[5]) and tuple(logged[5][-1]) == _mark(offer)
+    return bool(logged[EXPECT]) and tuple(logged[EXPECT][-1]) == _mark(offer)
 
 
 def _mark(offer: RawOffer) -> tuple[bytes, int]:
     """Return the condition that a key named after the digest of ``offer`` is absent."""
     mutations = [  # a retry may order its maps differently
         [sorted(part.items()) if isinstance(part, dict) else part for part in mutation]
-        for mutation in offer[6]
+        for mutation in offer[MUTATIONS]
     ]
-    return _MARK + sha256(msgpack.packb([*offer[:6], mutations])).digest(), 0
+    return _MARK + sha256(msgpack.packb(with_parts(offer, {MUTATIONS: mutations}))).digest(), 0
 
 
 def _has_tombstones(ranges: Ranges, space: Space, count: int) -> Steps[bool]:
@@ -205,7 +216,7 @@ def _has_tombstones(ranges: Ranges, space: Space, count: int) -> Steps[bool]:
 def _check_ranges(at: int, ranges: Ranges, space: Space) -> Steps[bool | Rejected]:
     """Return the result for a ``RangeCheck``, but maybe overlook the changes after the first step."""
     # A recent change is found without a scan.
-    recent = (0, "", space.conditions.recent_floor, (), ranges, (), ())
+    recent = with_parts(EMPTY_OFFER, {AT: space.conditions.recent_floor, RANGES: ranges})
     if (rejected := space.doomed(recent)) is not None:
         return rejected
     versions, checked = space.versions, RangeSet()
@@ -235,20 +246,20 @@ def _check_ranges(at: int, ranges: Ranges, space: Space) -> Steps[bool | Rejecte
 def _replacements(mutations: Sequence[Any], space: Space, bytes_max: int) -> Steps[list[list[Any]]]:
     """Return for each mutation those that replace it: itself, or for a range delete the deletes of the keys
     that may then be in its range, if they fit. Deleting a key that is already gone changes nothing."""
-    count = sum([mutation[0] == DELETE_RANGE for mutation in mutations])
+    count = sum([mutation[KIND] == DELETE_RANGE for mutation in mutations])
     share = ceil(TOMBSTONES_MIN / max(1, count))
     deletes_left, bytes_left = DELETES_MAX, bytes_max
     created: set[bytes] = set()
     groups: list[list[Any]] = []
     for mutation in mutations:
         groups.append([mutation])
-        if mutation[0] == PUT:
-            created.add(mutation[1])
-        if mutation[0] != DELETE_RANGE:
+        if mutation[KIND] == PUT:
+            created.add(mutation[KEY])
+        if mutation[KIND] != DELETE_RANGE:
             continue
-        if count > 1 and not (yield from _has_tombstones([mutation[1:]], space, share)):
+        if count > 1 and not (yield from _has_tombstones([mutation[RANGE]], space, share)):
             continue  # leave ``DELETES_MAX`` to the ranges that need it
-        position, end = mutation[1:]
+        position, end = mutation[RANGE]
         keys = set(between(sorted(created), position, end))
         while position is not None and len(keys) <= deletes_left:
             rows, position = space.versions.rows(position, end, ROWS_TOGETHER, since=space.revision)

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from journal.model import retention
 from journal.model.workload import Workload
+from journal.offer_parts import KEY, KIND, MUTATIONS, PUT_VALUE, SEQUENCE
 from journal.offers import GROWING, LEASE_GRANT, PUT, RawBatch
 from journal.space import Space
 
@@ -39,14 +40,14 @@ class Allowance:
             self.renew()
         cost = 0
         for offer in batch.offers:
-            growing = [mutation for mutation in offer[-1] if mutation[0] in GROWING]
-            if batch.client and self._space.outcome(batch.client, offer[0]) is not None:
+            growing = [mutation for mutation in offer[MUTATIONS] if mutation[KIND] in GROWING]
+            if batch.client and self._space.outcome(batch.client, offer[SEQUENCE]) is not None:
                 continue  # a retry of a decided offer writes nothing
-            if not deletes and len(growing) < len(offer[-1]):
+            if not deletes and len(growing) < len(offer[MUTATIONS]):
                 return False
             if (
                 len(growing) == 1
-                and growing[0][1] == retention.KEY
+                and growing[0][KEY] == retention.KEY
                 and _cost(growing[0]) < 2 * MUTATION_BYTES
             ):
                 continue  # always allow changing the retention policy, which frees space
@@ -57,12 +58,12 @@ class Allowance:
         return True
 
     def _is_urgent(self, mutation: Sequence[Any]) -> bool:
-        if mutation[0] == LEASE_GRANT:  # a restarted process needs a lease before it can do anything
+        if mutation[KIND] == LEASE_GRANT:  # a restarted process needs a lease before it can do anything
             return True
-        return self._workload.is_urgent(mutation[1], exists=self._space.get(mutation[1]) is not None)
+        return self._workload.is_urgent(mutation[KEY], exists=self._space.get(mutation[KEY]) is not None)
 
 
 def _cost(mutation: Sequence[Any]) -> int:
-    if mutation[0] == PUT:
-        return MUTATION_BYTES + len(mutation[1]) + len(mutation[2])
+    if mutation[KIND] == PUT:
+        return MUTATION_BYTES + len(mutation[KEY]) + len(mutation[PUT_VALUE])
     return MUTATION_BYTES + len(repr(mutation))

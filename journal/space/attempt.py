@@ -16,6 +16,20 @@ from journal.limits import (
     FOLD_LEASES_MAX,
     KEY_BYTES_MAX,
 )
+from journal.offer_parts import (
+    ADJUST_DELTAS,
+    ADJUST_MAXIMUM,
+    ADJUST_MINIMUM,
+    GRANT_TTL_MS,
+    KEY,
+    KIND,
+    LEASE_ID,
+    PUT_LEASE,
+    PUT_VALUE,
+    RANGE,
+    SET_FIELD,
+    SET_MEMBERS,
+)
 from journal.offers import (
     ADJUST,
     DELETE,
@@ -75,13 +89,13 @@ class Attempt:
             if index % KEYS_PER_STEP == KEYS_PER_STEP - 1:
                 yield KEYS_PER_STEP
             try:
-                if mutation[0] in STATE_DEPENDENT:
+                if mutation[KIND] in STATE_DEPENDENT:
                     yield OPERATION
                     yield from self._apply_in_steps(index, mutation)
                 else:
                     self._apply(index, mutation)
             except Refused as refused:
-                key = mutation[1] if mutation[0] < LEASE_GRANT else b""
+                key = mutation[KEY] if mutation[KIND] < LEASE_GRANT else b""
                 if refused.reason is Reason.LEASE:
                     assert type(refused.actual) is int
                     lease = self._space.lease_table.leases.get(refused.actual)
@@ -100,33 +114,33 @@ class Attempt:
         return None
 
     def _apply(self, index: int, mutation: Sequence[Any]) -> None:
-        kind = mutation[0]
+        kind = mutation[KIND]
         if kind == PUT:
-            self._put(mutation[1], mutation[2], mutation[3])
+            self._put(mutation[KEY], mutation[PUT_VALUE], mutation[PUT_LEASE])
         elif kind == DELETE:
-            if self._current(mutation[1])[VERSION]:
-                self._stage_tombstone(mutation[1])
+            if self._current(mutation[KEY])[VERSION]:
+                self._stage_tombstone(mutation[KEY])
                 if self._range_index is not None:
-                    self._range_index.staged(mutation[1], self._staged[mutation[1]])
+                    self._range_index.staged(mutation[KEY], self._staged[mutation[KEY]])
             else:
                 self.computed.append([index, None])
-        elif mutation[2] == MORE_KEYS:
+        elif mutation[GRANT_TTL_MS] == MORE_KEYS:
             self._allows_more_keys = True
         else:
-            self._grant(mutation[1], mutation[2])
+            self._grant(mutation[LEASE_ID], mutation[GRANT_TTL_MS])
 
     def _apply_in_steps(self, index: int, mutation: Sequence[Any]) -> Steps[None]:
         """Stage a range deletion, lease revocation or read-modify-write, yielding as the work proceeds."""
-        kind = mutation[0]
+        kind = mutation[KIND]
         if kind == DELETE_RANGE:
-            start, end = mutation[1:]
+            start, end = mutation[RANGE]
             if self._range_index is None:
                 self._range_index = RangeIndex(self._space, self._staged)
             keys = yield from self._range_index.keys_in(start, end)
             yield from self._delete(index, keys)
             self._range_index.deleted(start, end, keys)
         elif kind > LEASE_GRANT:
-            yield from self._revoke(index, mutation[1])
+            yield from self._revoke(index, mutation[LEASE_ID])
         else:
             yield self._compute(index, mutation)
 
@@ -185,18 +199,20 @@ class Attempt:
 
     def _compute(self, index: int, mutation: Sequence[Any]) -> int:
         """Stage a read-modify-write mutation; return its cost."""
-        kind, key = mutation[0], mutation[1]
+        kind, key = mutation[KIND], mutation[KEY]
         record = self._current(key)
         if not record[VERSION]:
             raise Refused(Reason.ABSENT)
         cached = self._decoded.get(key)
         fields = cached[1] if cached is not None and cached[0] is record else Fields(value_of(record))
         if kind == ADJUST:
-            value = adjust(fields, mutation[2], mutation[3], mutation[4])
+            value = adjust(
+                fields, mutation[ADJUST_DELTAS], mutation[ADJUST_MINIMUM], mutation[ADJUST_MAXIMUM]
+            )
         elif kind == SET_ADD:
-            value = set_add(fields, mutation[2], mutation[3])
+            value = set_add(fields, mutation[SET_FIELD], mutation[SET_MEMBERS])
         else:
-            value = set_remove(fields, mutation[2], mutation[3])
+            value = set_remove(fields, mutation[SET_FIELD], mutation[SET_MEMBERS])
         self._stage(key, value, record[BOUND_TO])
         self.computed.append([index, [value, record[BOUND_TO]]])
         self._decoded[key] = self._staged[key], fields

@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from journal.limits import FOLD_SCAN_RECORDS_MAX
+from journal.offer_parts import AT, EXPECT, RANGES, READS
 from journal.offers import Reason, Rejected
 from journal.space import plain
 from journal.space.range_set import RangeSet, between
@@ -89,7 +90,7 @@ class Conditions:
 
     def check(self, offer: Sequence[Any], compacted: int, revision: int) -> Steps[Rejected | None]:
         """Return the rejection for the first condition of ``offer`` that fails, or None if all hold."""
-        _sequence, _label, at, reads, ranges, expect, _mutations = offer
+        at, reads, ranges, expect = offer[AT], offer[READS], offer[RANGES], offer[EXPECT]
         if reads:
             if not compacted <= at <= revision:
                 return reject_revision(at, compacted, revision)
@@ -191,7 +192,7 @@ class Conditions:
     def doomed(self, offer: Sequence[Any], compacted: int, revision: int) -> Rejected | None:
         """Return a rejection if ``offer`` (packed form) fails a precondition that can never hold again, else
         None. ``Space.doomed`` explains which failures are permanent."""
-        at, reads, ranges, expect = offer[2:6]
+        at, reads, ranges, expect = offer[AT], offer[READS], offer[RANGES], offer[EXPECT]
         if reads or ranges:
             if at < compacted:
                 return reject_revision(at, compacted, revision)

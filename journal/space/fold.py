@@ -37,6 +37,7 @@ from journal.entries import (
     unpack_offers,
 )
 from journal.errors import ProtocolViolation, RevisionCompacted, RevisionInFuture
+from journal.offer_parts import ACKED, BASE, CLIENT, KEY, KIND, LEASE_ID, MUTATIONS, OFFERS, RANGE, SEQUENCE
 from journal.offers import DELETE_RANGE, EXPIRED, LEASE_REVOKE, RawBatch, Rejected, Verdict, verdict_to_raw
 from journal.pages import Page
 from journal.space import plain
@@ -359,18 +360,20 @@ class Space:
     ) -> Steps[tuple[Revision, list[Verdict], list[Any]]]:
         """Decide the offers of one batch, starting at revision ``before``. Return (the revision after it,
         the verdicts, the packed verdicts of the offers that were not applied)."""
-        client, acked, base, offers = batch
+        client, offers = batch[CLIENT], batch[OFFERS]
         session: Session | None = None
         if client:
-            session = self._sessions.open(client, acked, base, writes)
+            session = self._sessions.open(client, batch[ACKED], batch[BASE], writes)
             if session is None:
-                known = [self._sessions.find(client, offer[0], base) or EXPIRED for offer in offers]
+                known = [
+                    self._sessions.find(client, offer[SEQUENCE], batch[BASE]) or EXPIRED for offer in offers
+                ]
                 return (
                     before,
                     known,
                     [[index, verdict_to_raw(verdict)] for index, verdict in enumerate(known)],
                 )
-        may_repeat = session is not None and offers[0][0] <= session.last
+        may_repeat = session is not None and offers[0][SEQUENCE] <= session.last
         verdicts: list[Verdict] = []
         skipped: list[Any] = []
         repeated: set[int] = set()
@@ -391,7 +394,7 @@ class Space:
             offer = offers[index]
             if may_repeat:
                 assert session is not None
-                earlier = session.find(offer[0])
+                earlier = session.find(offer[SEQUENCE])
                 if earlier is not None:
                     verdicts.append(earlier)
                     skipped.append([index, verdict_to_raw(earlier)])
@@ -402,7 +405,7 @@ class Space:
             rejected = yield from conditions.check(offer, compacted, revision)
             if rejected is None:
                 attempt = Attempt(view, revision + 1)
-                rejected = yield from attempt.apply(offer[6])
+                rejected = yield from attempt.apply(offer[MUTATIONS])
             if rejected is None:
                 revision += 1
                 yield from attempt.commit(superseded, writes)
@@ -414,7 +417,7 @@ class Space:
             index += 1
 
         if session is not None:
-            sequences = [offer[0] for offer in offers]
+            sequences = [offer[SEQUENCE] for offer in offers]
             new = _without(repeated, sequences), _without(repeated, verdicts)
             self._sessions.close(client, place, revision, sequences[-1], *new, writes)
         return Revision(revision), verdicts, skipped
@@ -455,15 +458,15 @@ class Space:
         self.versions.trim()
         session = self._sessions.get(client) if client else None
         if client and base < (self._sessions.forgotten_floor if session is None else session.opened):
-            sequences = enumerate(offer[0] for offer in offers)
+            sequences = enumerate(offer[SEQUENCE] for offer in offers)
             return {
                 index: self._sessions.find(client, sequence, base) or EXPIRED for index, sequence in sequences
             }
         last = -1 if session is None else session.last
         verdicts: dict[int, Verdict] = {}
         for index, offer in enumerate(offers):
-            if session is not None and offer[0] <= last:
-                verdict = session.find(offer[0])
+            if session is not None and offer[SEQUENCE] <= last:
+                verdict = session.find(offer[SEQUENCE])
                 if verdict is not None:
                     verdicts[index] = verdict
                     continue
@@ -481,7 +484,7 @@ class Space:
             session = self._sessions.get(client)
             if batch.base < (self._sessions.forgotten_floor if session is None else session.opened):
                 return False
-            if session is not None and offers[0][0] <= session.last:
+            if session is not None and offers[0][SEQUENCE] <= session.last:
                 return False
         self.versions.trim()
         records, load = self.versions.young, self.versions.load
@@ -494,16 +497,16 @@ class Space:
         if work < UNKNOWN:
             return work
         work -= UNKNOWN
-        for mutation in offer[6]:
-            if mutation[0] == LEASE_REVOKE:
-                lease = self.leases.get(mutation[1])
+        for mutation in offer[MUTATIONS]:
+            if mutation[KIND] == LEASE_REVOKE:
+                lease = self.leases.get(mutation[LEASE_ID])
                 work += OPERATION * (len(lease.keys) if lease is not None else 0)
-            elif mutation[0] == DELETE_RANGE:
-                start, end = mutation[1:]
+            elif mutation[KIND] == DELETE_RANGE:
+                start, end = mutation[RANGE]
                 rows, _rest = self.versions.rows(start, end, work_max // OPERATION, since=self.compacted)
                 work += OPERATION * len(rows)
-            elif mutation[0] in STATE_DEPENDENT:
-                work += len(self.versions.current(mutation[1])[PAYLOAD]) // VALUE_BYTES
+            elif mutation[KIND] in STATE_DEPENDENT:
+                work += len(self.versions.current(mutation[KEY])[PAYLOAD]) // VALUE_BYTES
             if work > work_max:
                 break
         return work

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Any, Final
 
+from journal.offer_parts import EXPECT, KIND, MUTATIONS, RANGES, READS
 from journal.offers import ADJUST, DELETE_RANGE, LEASE_REVOKE, SET_ADD, SET_REMOVE
 from journal.space.plain import PUTS_MAX, are_plain
 
@@ -36,14 +37,14 @@ STATE_DEPENDENT: Final = frozenset((DELETE_RANGE, LEASE_REVOKE, ADJUST, SET_ADD,
 
 def work_of(offer: Sequence[Any]) -> int:
     """Return the cost of an offer (packed form), plus ``UNKNOWN`` if part of it depends on the state."""
-    _sequence, _label, _at, reads, ranges, expect, mutations = offer
+    reads, ranges, expect, mutations = offer[READS], offer[RANGES], offer[EXPECT], offer[MUTATIONS]
     if not ranges and not expect and len(reads) <= PUTS_MAX and are_plain(mutations):
         return PLAIN * (len(mutations) + max(0, len(reads) - 1))
     work = OFFER + OPERATION * (len(reads) + len(ranges) + len(expect) + len(mutations))
     if ranges:
         return UNKNOWN + work
     for mutation in mutations:
-        if mutation[0] in STATE_DEPENDENT:
+        if mutation[KIND] in STATE_DEPENDENT:
             return UNKNOWN + work
     return work
 

@@ -12,6 +12,7 @@ from journal.node import Node
 from journal.node.fold import folding
 from journal.node.lease.keeper import LeaseKeeper
 from journal.node.lease.renewals import Renewals
+from journal.offer_parts import AT, with_parts
 from journal.recipes import locks
 from journal.rpc.etcd.plan import Plan
 from journal.space.recent import RecentKeys
@@ -140,7 +141,7 @@ def long_check_overlooks_the_slots_folded_meanwhile(patch: pytest.MonkeyPatch) -
 @mutant(40, *REWRITES)
 def long_check_answers_for_an_older_condition(patch: pytest.MonkeyPatch) -> None:
     def answers(self, offer):
-        return original(self, (*offer[:2], self._at, *offer[3:]))
+        return original(self, with_parts(offer, {AT: self._at}))
 
     original = rewrites.RangeCheck.answers
     patch.setattr(rewrites.RangeCheck, "answers", answers)

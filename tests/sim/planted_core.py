@@ -16,6 +16,7 @@ from journal.intake.admission import Admission, Proposal, _conflicting_slot
 from journal.node import Node
 from journal.node.lease.clock import LeaseClock, LeaseRecord
 from journal.node.requests.floor import FloorKeeper
+from journal.offer_parts import READS, condition_keys
 from journal.offers import Reason, Rejected
 from journal.paxos.acceptor import Acceptor
 from journal.paxos.leader import Leadership
@@ -154,8 +155,8 @@ def rejects_an_offer_for_an_uncommitted_conflict(patch: pytest.MonkeyPatch) -> N
                 and len(raw.offers) == 1
                 and _conflicting_slot(offer, writers) is not None
             ):
-                key = next(key for key in (*offer[3], *(e[0] for e in offer[5])) if key in writers)
-                reason = Reason.READ if offer[3] else Reason.EXPECT
+                key = next(key for key in condition_keys(offer) if key in writers)
+                reason = Reason.READ if offer[READS] else Reason.EXPECT
                 receipt = Rejected(reason, "reads[0]", key, self._space.revision + 1)
                 self._settle(part.submission, index, receipt)
                 return []

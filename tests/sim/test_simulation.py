@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from journal.intake import admission, rewrites
+from journal.offer_parts import AT
 from synod.testing.sim import determinism
 from synod.testing.sim.agenda import Line, Violation
 from tests.harness.sets import in_ci
@@ -60,7 +61,7 @@ def test_invariants_hold_while_the_leader_rewrites_offers(monkeypatch: pytest.Mo
     def rewritten(offer, *arguments):
         result = yield from rewrites.rewritten(offer, *arguments)
         if isinstance(result, tuple) and result != offer:
-            rewritten_parts.add("condition" if result[2] != offer[2] else "delete")
+            rewritten_parts.add("condition" if result[AT] != offer[AT] else "delete")
         return result
 
     def folded(check, slot):

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from journal.entries import KIND_OFFERS, kind_of
 from journal.errors import JournalError
 from journal.intake.fair_queue import FairQueue
+from journal.offer_parts import KIND, LABEL, MUTATIONS, OFFERS
 from journal.offers import LEASE_REVOKE
 from journal.space.work import OPERATION, UNKNOWN, Steps, work_of
 
@@ -218,8 +219,11 @@ class TurnBudgetChecker:
     def _folded(self, folded: Folded) -> int:
         """Return the work of folding a slot. Also check the limits on an entry that has several offers."""
         limits, node = self._life.node.config.limits, self._life.node
-        offers = [offer for batch in folded.batches for offer in batch[3]]
-        ended = sum(offer[1].endswith(" expired") and offer[6][0][0] == LEASE_REVOKE for offer in offers)
+        offers = [offer for batch in folded.batches for offer in batch[OFFERS]]
+        ended = sum(
+            offer[LABEL].endswith(" expired") and offer[MUTATIONS][0][KIND] == LEASE_REVOKE
+            for offer in offers
+        )
         for kind, count, count_max in (
             ("leases ended by a slot", ended, limits.lease_ends_max),
             (

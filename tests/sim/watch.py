@@ -22,6 +22,7 @@ from journal.commits import Commit, commits, interest
 from journal.entries import KIND_COMPACTION, KIND_MEMBERSHIP, kind_of, unpack_compaction
 from journal.errors import JournalError
 from journal.node.inbox import INBOX_MESSAGES_MAX
+from journal.offer_parts import CLIENT, OFFERS, SEQUENCE
 from journal.offers import Verdict
 from journal.paxos.config import FAR_BYTES_MAX, FAR_SLOTS_MAX
 from journal.paxos.membership import Membership
@@ -396,16 +397,17 @@ class Watch(Observer):
         """Check a node's response: each offer reported as accepted must be committed at that revision."""
         if isinstance(result, JournalError) or not life.is_alive:
             return
-        client, _acked, _base, offers = msgpack.unpackb(data)
+        batch = msgpack.unpackb(data)
+        client, offers = batch[CLIENT], batch[OFFERS]
         for offer, verdict in zip(offers, result, strict=True):
             if type(verdict) is not int:
                 continue
             commit = self.commits[verdict - 1] if verdict <= len(self.commits) else None
-            if commit is None or (commit.client, commit.sequence) != (client, offer[0]):
+            if commit is None or (commit.client, commit.sequence) != (client, offer[SEQUENCE]):
                 there = "nothing" if commit is None else f"{commit.client.hex()[:8]}:{commit.sequence}"
                 self._world.violate(
                     "an answer tells what was folded",
-                    f"node {life.host.number} answers {client.hex()[:8]}:{offer[0]} with revision"
+                    f"node {life.host.number} answers {client.hex()[:8]}:{offer[SEQUENCE]} with revision"
                     f" {verdict}, where the history has {there}",
                 )
                 return

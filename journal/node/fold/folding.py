@@ -20,6 +20,7 @@ from journal.node.disk.writer import Writer
 from journal.node.fold.backlog import Backlog
 from journal.node.fold.tails import TailHub
 from journal.node.requests.commands import CommandQueue
+from journal.offer_parts import KIND, LEASE_ID, MUTATIONS, OFFERS
 from journal.offers import LEASE_REVOKE
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
@@ -175,7 +176,9 @@ def _revoked_by(entry: bytes) -> set[int] | None:
     """Return the leases that an entry may revoke; None if it cannot be decoded."""
     try:
         batches = unpack_offers(entry)[1] if kind_of(entry) == KIND_OFFERS else ()
-        mutations = (mutation for batch in batches for offer in batch[3] for mutation in offer[6])
-        return {mutation[1] for mutation in mutations if mutation[0] == LEASE_REVOKE}
+        mutations = (
+            mutation for batch in batches for offer in batch[OFFERS] for mutation in offer[MUTATIONS]
+        )
+        return {mutation[LEASE_ID] for mutation in mutations if mutation[KIND] == LEASE_REVOKE}
     except UNREADABLE:
         return None

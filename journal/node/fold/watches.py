@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from journal.commits import Interest
+from journal.offer_parts import KEY, KIND, MUTATIONS, OFFERS
 from journal.offers import PUT
 from journal.types import Revision
 
@@ -136,8 +137,8 @@ def _keys(batches: Sequence[Any], changed: Iterable[bytes]) -> set[bytes]:
     and then deleted: the fold reports no change for it, so it is taken from the offer."""
     keys = set(changed)
     for batch in batches:
-        for offer in batch[3]:
-            mutations = offer[6]
+        for offer in batch[OFFERS]:
+            mutations = offer[MUTATIONS]
             if len(mutations) > 1:
-                keys.update([mutation[1] for mutation in mutations if mutation[0] == PUT])
+                keys.update([mutation[KEY] for mutation in mutations if mutation[KIND] == PUT])
     return keys

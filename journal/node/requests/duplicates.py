@@ -13,6 +13,7 @@ from typing import Any
 from journal.errors import InvalidRequest, JournalError
 from journal.intake.admission import Reply
 from journal.intake.rewrites import is_rewrite_of
+from journal.offer_parts import KEY, KIND, MUTATIONS, SEQUENCE
 from journal.offers import ADJUST, DELETE, EXPIRED, Verdict, raw_offers
 from journal.util.lazy import dataclass
 
@@ -50,7 +51,7 @@ def compared(data: bytes, verdicts: list[Verdict], offers_at: OffersAt) -> list[
             others = ". The batch's other offers were decided: Outcome says how" if len(verdicts) > 1 else ""
             return InvalidRequest(
                 f"offers[{index}].sequence",
-                f"this client has used {offer[0]} for another offer, accepted at revision {verdict}."
+                f"this client has used {offer[SEQUENCE]} for another offer, accepted at revision {verdict}."
                 f" This one was not applied: give each offer a new number{others}",
             )
     return checked
@@ -58,5 +59,6 @@ def compared(data: bytes, verdicts: list[Verdict], offers_at: OffersAt) -> list[
 
 def _is_withdrawal(offer: Any) -> bool:
     """Detect a withdrawal: an always-rejected offer sent under an abandoned id, to learn its outcome."""
-    mutations = offer[6]
-    return [mutation[0] for mutation in mutations] == [DELETE, ADJUST] and mutations[0][1] == mutations[1][1]
+    mutations = offer[MUTATIONS]
+    kinds = [mutation[KIND] for mutation in mutations]
+    return kinds == [DELETE, ADJUST] and mutations[0][KEY] == mutations[1][KEY]

@@ -20,6 +20,7 @@ from typing import Any, Final
 from journal.errors import PermissionDenied
 from journal.model.etcd import lease_key
 from journal.node.requests.leader_calls import SUBMITS, Call, Kind
+from journal.offer_parts import KIND, LEASE_ID, MUTATIONS
 from journal.offers import LEASE_REVOKE
 from journal.rpc import methods
 from journal.rpc.methods import Method
@@ -96,7 +97,12 @@ class Guard:
         elif caller.identity is not None:
             self._enforce(caller, self._policy.may_offer(caller, offers, self._read))
             if caller.identity.grant:
-                revoked = {each[1] for offer in offers for each in offer[6] if each[0] == LEASE_REVOKE}
+                revoked = {
+                    mutation[LEASE_ID]
+                    for offer in offers
+                    for mutation in offer[MUTATIONS]
+                    if mutation[KIND] == LEASE_REVOKE
+                }
                 for lease in revoked:
                     self._enforce(caller, self._foreign_keys_of(lease, caller))
 
