@@ -170,7 +170,7 @@ def _attributes(node: ast.ClassDef) -> Iterator[str]:
             text = " ".join(_prose(str(said.value)).split()) if isinstance(said, ast.Constant) else ""
             if name.startswith("_") or "." in name or not (text or body is node.body):
                 continue
-            kind = f": {ast.unparse(each.annotation)}" if isinstance(each, ast.AnnAssign) else ""
+            kind = f": {ast.unparse(each.annotation).strip("'")}" if isinstance(each, ast.AnnAssign) else ""
             given = "" if each.value is None or body is not node.body else ast.unparse(each.value)
             value = f" = {given}" if given not in ("", repr(name)) and "field(" not in given else ""
             declared = re.sub(SHOWN_BY_DEFAULT, "", f"{name}{kind}{value}")

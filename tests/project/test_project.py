@@ -29,7 +29,7 @@ PLANTED = {
     "agent/host/size.py": "import agent.client",
     "api/core/settings.py": "import api.sts",
     "cluster/fit/demands.py": "import cluster.pools.growth",
-    "schedulers/losses.py": "import schedulers.sdk",
+    "schedulers/losses.py": "lazy import schedulers.sdk",
     "api/batch/jobs.py": "import api.ecs.tasks",
     "journal/planted.py": "import socket",
     "journal/paxos/core.py": "import journal.space",
