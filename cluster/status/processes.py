@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 
-from cluster.outdated import outdated_programs, refusal
 from cluster.status.problems import Problem, ProblemType
 from journal.model.heartbeats import LATEST_LEVEL, TTL_S
 from journal.status import NodeStatus
 from journal.util.endpoints import host_of
+lazy from cluster.outdated import outdated_programs, refusal
 
 
 def lacks(statuses: Collection[NodeStatus], program: str) -> bool:
@@ -45,8 +45,9 @@ def of_processes(statuses: Collection[NodeStatus]) -> Iterator[Problem]:
     if lacks(statuses, "api"):
         effect = "AWS clients and the console get no response, and no events are delivered"
         yield ProblemType.NO_API.of(text=f"No API process is running: {effect}")
-    yield from (ProblemType.OUTDATED.of(text=refusal(process)) for process in outdated_programs(statuses))
     heard = sorted({heartbeat for status in statuses for heartbeat in status.processes})
+    if any(beat.level < LATEST_LEVEL for beat in heard):  # otherwise `synod status` saves the import
+        yield from (ProblemType.OUTDATED.of(text=refusal(process)) for process in outdated_programs(statuses))
     skews = {(beat.program, beat.name): beat.problem for beat in heard if beat.problem}
     for (program, name), skew in skews.items():
         yield ProblemType.CLOCK.of(program, name, text=f"{program} {name}: {skew}")

@@ -14,7 +14,6 @@ from functools import partial
 
 lazy import msgpack
 
-from cluster.outdated import OLDEST_BALANCERS_FIELD, refusal
 from cluster.status.nodes import of_nodes, of_settings
 from cluster.status.problems import Problem, ProblemType, Source, current
 from cluster.status.processes import is_local, of_balancers
@@ -27,6 +26,7 @@ from journal.security.access import Access
 from journal.status import NodeStatus
 from journal.util.endpoints import host_of
 lazy from cluster.codec import Record, RecordInvalid
+lazy from cluster.outdated import OLDEST_BALANCERS_FIELD, refusal
 lazy from cluster.records import Alive, ContainerInstance, TaskStatus
 lazy from cluster.records.alarms import CompositeAlarm
 lazy from cluster.status.backups import PREFIXES, of_recovery
