@@ -9,7 +9,7 @@ import trio
 from journal.client import ClientConfig, connect
 from journal.connection_local import LocalConnector
 from journal.errors import JournalError, Unavailable
-from journal.model.heartbeats import Heartbeat
+from journal.model.heartbeats import LATEST_LEVEL, Heartbeat
 from journal.program.clock import Clock
 from journal.program.logs import get_logger
 from tests.journal.node.cluster import ByEndpoint
@@ -81,9 +81,11 @@ class _Connector(LocalConnector):
         submit, status = connection.submit, connection.status
 
         async def status_with_time():
-            """A real node's server adds the time."""
-            reply = await status()
-            return replace(reply, time_ms=process.site.nodes.wall_ms(reply.node))
+            """A real node's server adds the time, and the schedulers whose heartbeats reach it."""
+            reply, site = await status(), process.site
+            heard = (host.name for host in site.schedulers if host.is_in_touch)
+            processes = tuple(Heartbeat("scheduler", name, level=LATEST_LEVEL) for name in heard)
+            return replace(reply, time_ms=site.nodes.wall_ms(reply.node), processes=processes)
 
         async def deliver(data, delay_s):
             await trio.sleep(delay_s)
