@@ -267,11 +267,11 @@ class NodeStatus:
     identity_ends_s: int = 0
     """The expiry time of the node's certificate, in Unix seconds; 0 if it has none."""
     retention: Retention | None = None
-    """The node's history retention policy; None from an older node, which uses only its own options."""
+    """The node's history retention policy; None if unknown."""
     history_bytes: int = 0
     """The approximate disk usage of the uncompacted history."""
     time_ms: int = 0
-    """The node's wall clock; 0 from a node that predates heartbeats, which also lists no ``processes``."""
+    """The node's wall clock; 0 from a node in this process, which also lists no ``processes``."""
     processes: tuple[Heartbeat, ...] = ()
     """Schedulers and API processes that recently sent the node a heartbeat, and any with a problem."""
     restored_from: str = ""
@@ -281,7 +281,7 @@ class NodeStatus:
     quiet_tails: int = 0
     """The number of ``tails`` that belong to clients in low-traffic mode, such as agents."""
     transport: str = ""
-    """The server of its main port: grpcio or builtin. Empty from a node of an earlier release."""
+    """The server of its main port: grpcio or builtin. Empty from a node in this process."""
     unsafe: tuple[UnsafeSetting, ...] = ()
     """The unsafe settings of this node, and of the processes that send it heartbeats."""
     reports_unsafe: bool = False

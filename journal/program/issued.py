@@ -42,7 +42,7 @@ async def record_issued(node: Node, access: Access, origin: Origin | None, log: 
     """Record pending certificates in the journal. Runs alongside a node until cancelled."""
     folder = access.credentials.folder
     registrar = Registrar(folder)
-    # Earlier releases did not queue the first operator's certificate, so check it once per start.
+    # Data of 0.2.0: it did not queue the first operator's certificate, so check that once per start.
     first = [file for file in (folder / OPERATOR / OWN,) if exists(file)]
     pause_s = POLL_S
     while True:

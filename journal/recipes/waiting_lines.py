@@ -7,8 +7,7 @@ release wakes one waiter.
 **Names.** Keys are ``NAME/DIRECTORY/ID``, and an id has no slash. The keys of a recipe named ``NAME/line/3``
 are under ``NAME/line/``, too, so a prefix scan is not enough: ``entries`` keeps only keys that end in a valid
 id. A place's id has a suffix that names its recipe, so that a lock and a queue with the same name do not
-block each other. Earlier releases wrote no suffix: their places count for every recipe, and those clients
-count every place.
+block each other. Data of 0.3.0.dev0 and before: a place without a suffix counts for every recipe.
 """
 
 from __future__ import annotations

@@ -124,7 +124,7 @@ class Summaries:
             return summary
         fields = msgpack.unpackb(payload[NUMBER.size :], use_list=False)
         last, first_slot, last_slot, chain, keys, places, rows, authors, unplaced, columns, *values = fields
-        # After a rollback, an earlier release leaves summaries in place, whatever it does to the log.
+        # Data of 1.0.0: after a rollback it leaves summaries in place, whatever it does to the log.
         if self._space.slots.chain_at(last_slot) != chain:
             return None
         size = len(payload) + KEY_BYTES * len(keys) + AUTHOR_BYTES * len(authors) + 2 * len(columns)

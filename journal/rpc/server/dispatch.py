@@ -287,7 +287,7 @@ class Dispatcher:
         limit = self._edge.limits.direct_calls_max
         begin = call.route.begin
         if refusal := self._unauthenticated.refusal(call):
-            # Nodes of earlier versions take this error as the signal not to reconnect at once.
+            # A peer takes this error as the signal not to reconnect at once.
             self._fail(call, (WrongCluster if call.route.is_of_peers else PermissionDenied)(refusal))
         elif self._pools.overflow and not self._admit_over_limit(call):
             self._fail(call, Overloaded(LIMIT, self._pools.clients_max, CONNECT_AFTER_MS))

@@ -87,8 +87,8 @@ def test_client_refuses_a_cluster_restored_from_backup_whether_or_not_its_node_i
     Pin(f"prod/{MARKS[1]}").observe("prod", str(witness_of("prod", [(NodeId(101), TWO)], MARKS[1])))
 
 
-def test_history_id_of_a_restored_cluster_has_a_format_that_older_clients_can_parse() -> None:
-    folder = r"[1-9][0-9]{0,9}\.[0-9a-f]{8}"  # it ignores a text of any other form, and is then not pinned
+def test_history_id_of_a_restored_cluster_has_the_same_form_as_any_other() -> None:
+    folder = r"[1-9][0-9]{0,9}\.[0-9a-f]{8}"
     for count in (1, 8, 12):
         witness = witness_of("prod", [(NodeId(node + 1), TWO) for node in range(count)], MARKS[1])
         assert re.fullmatch(rf"prod/{folder}(,{folder}){{0,8}}", str(witness))
