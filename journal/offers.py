@@ -344,26 +344,6 @@ def _mutation_to_raw(mutation: Mutation) -> tuple[Any, ...]:
             raise TypeError(f"{type(mutation).__name__} is not a mutation")
 
 
-_MUTATION_CLASSES: Final[Mapping[int, type[Mutation]]] = {
-    PUT: Put,
-    DELETE: Delete,
-    DELETE_RANGE: DeleteRange,
-    ADJUST: Adjust,
-    SET_ADD: SetAdd,
-    SET_REMOVE: SetRemove,
-    LEASE_GRANT: LeaseGrant,
-    LEASE_REVOKE: LeaseRevoke,
-}
-
-
-def _mutation_from_raw(raw: Any) -> Mutation:
-    """Return a validated mutation. Each class has its fields in the order of its packed parts."""
-    kind, *parts = raw
-    if kind in (SET_ADD, SET_REMOVE):
-        parts[-1] = tuple(parts[-1])
-    return _MUTATION_CLASSES[kind](*parts)
-
-
 def offer_to_raw(sequence: int, offer: Offer) -> tuple[Any, ...]:
     """Return an offer and its sequence number as the nested tuples that msgpack encodes."""
     return (
@@ -374,19 +354,6 @@ def offer_to_raw(sequence: int, offer: Offer) -> tuple[Any, ...]:
         tuple(offer.ranges),
         tuple(offer.expect),
         tuple([_mutation_to_raw(mutation) for mutation in offer.mutations]),
-    )
-
-
-def offer_from_raw(raw: Any) -> tuple[int, Offer]:
-    """Return (sequence, offer) for validated nested tuples, such as an item of ``RawBatch.offers``."""
-    sequence, label, at, reads, ranges, expect, mutations = raw
-    return sequence, Offer(
-        mutations=tuple(_mutation_from_raw(mutation) for mutation in mutations),
-        reads=tuple(reads),
-        ranges=tuple((start, end) for start, end in ranges),
-        expect=tuple((key, revision) for key, revision in expect),
-        at=at,
-        label=label,
     )
 
 

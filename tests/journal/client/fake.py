@@ -48,7 +48,6 @@ from journal.offers import (
     Reason,
     Rejected,
     Verdict,
-    offer_from_raw,
 )
 from journal.pages import Page
 from journal.paxos.changes import MemberChange
@@ -58,6 +57,7 @@ from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
 from journal.versions import Record
 from synod.testing.sim.determinism import sleep
+from tests.support.journal.offers import offer_from_raw
 
 LATENCY_S = 0.001
 

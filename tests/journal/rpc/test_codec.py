@@ -26,7 +26,6 @@ from journal.offers import (
     SetAdd,
     SetRemove,
     Verdict,
-    offer_from_raw,
     pack_batch,
     pack_offer,
 )
@@ -37,6 +36,7 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers.codec import pack_message, unpack_message
 from journal.types import Ballot, NodeId, Slot
+from tests.support.journal.offers import offer_from_raw
 
 numbers = st.integers(0, 2**64 - 1)
 ballots = st.builds(Ballot, numbers, st.integers(0, 2**32 - 1).map(NodeId))

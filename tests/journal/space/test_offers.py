@@ -29,7 +29,6 @@ from journal.offers import (
     SetAdd,
     SetRemove,
     Verdict,
-    offer_from_raw,
     pack_batch,
     pack_offer,
     pack_raw_offers,
@@ -38,7 +37,7 @@ from journal.offers import (
     unpack_verdicts,
 )
 from tests.support.examples import examples
-from tests.support.journal.offers import anything
+from tests.support.journal.offers import anything, offer_from_raw
 
 LIMITS = Limits()
 SMALL = Limits(
