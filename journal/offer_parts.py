@@ -57,4 +57,4 @@ def with_parts(offer: Sequence[Any], parts: Mapping[int, Any]) -> RawOffer:
 
 def condition_keys(offer: Sequence[Any]) -> list[bytes]:
     """Return the single keys that the conditions of ``offer`` name. Its ``RANGES`` are conditions too."""
-    return [*offer[READS]]
+    return [*offer[READS], *[key for key, _revision in offer[EXPECT]]]

@@ -163,7 +163,6 @@ class Offer(NamedTuple):
     """Pairs of a key and the modification revision that it must have; 0 means that it must be absent."""
     at: int = 0
     label: str = ""
-    watches: tuple = ()
 
 
 def prefix_range(prefix: bytes) -> tuple[bytes, bytes]:

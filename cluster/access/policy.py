@@ -154,7 +154,7 @@ def _are_simply_allowed(offers: Sequence[Any], has: Mapping[int, Callable[[bytes
     for offer in offers:
         for mutation in offer[MUTATIONS]:
             kind = mutation[KIND]
-            if kind not in has or not has[kind](mutation[KEY]):
+            if kind not in has or not has[kind](mutation[KEY]) or (kind == PUT and mutation[PUT_LEASE]):
                 return False
     return True
 
