@@ -9,6 +9,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from scripts.bench.results import Failure, Result
+from synod.soak.svg import COLOURS, document, grid_line, heading, label, polyline
 
 LOADS = {
     "client": "journal.client",
@@ -83,40 +84,27 @@ def curves(series: dict[str, Sequence[tuple[int, float, float]]]) -> str:
     points = [point for curve in series.values() for point in curve]
     rate_max = max(rate for _, rate, _ in points) * 1.08
     latency_max = max(latency for _, _, latency in points) * 1.08
-    parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}"'
-        ' font-family="system-ui, sans-serif" font-size="12" role="img">',
-        "<title>Throughput against latency</title>",
-        f'<rect width="{WIDTH}" height="{HEIGHT}" fill="white"/>',
-    ]
-    inner_w, inner_h = WIDTH - 2 * MARGIN, HEIGHT - 2 * MARGIN
-    for step in range(6):
-        x, y = MARGIN + inner_w * step / 5, HEIGHT - MARGIN - inner_h * step / 5
-        parts.append(f'<line x1="{MARGIN}" y1="{y:.0f}" x2="{WIDTH - MARGIN}" y2="{y:.0f}" stroke="#ddd"/>')
-        parts.append(
-            f'<text x="{MARGIN - 6}" y="{y + 4:.0f}" text-anchor="end">{latency_max * step / 5:.1f}</text>'
-        )
-        parts.append(
-            f'<text x="{x:.0f}" y="{HEIGHT - MARGIN + 18}" text-anchor="middle">'
-            f"{rate_max * step / 5:,.0f}</text>"
-        )
-    parts.append(
-        f'<text x="{WIDTH / 2}" y="{HEIGHT - 16}" text-anchor="middle">committed offers a second</text>'
+    width, height, bottom = WIDTH - 2 * MARGIN, HEIGHT - 2 * MARGIN, HEIGHT - MARGIN
+    shapes = heading(
+        MARGIN, "Throughput against latency", "p50 latency, ms. Beside each point: offers in flight"
     )
-    parts.append(f'<text x="16" y="{MARGIN - 16}">p50 latency, ms</text>')
-    for (name, curve), colour in zip(series.items(), ("#1f5fa8", "#c0561f", "#2e7d32"), strict=False):
+    shapes.append(label(WIDTH / 2, HEIGHT - 16, "committed offers a second", anchor="middle"))
+    for part in (step / 5 for step in range(6)):
+        shapes += grid_line(MARGIN, round(bottom - height * part), width, f"{latency_max * part:.1f}")
+        shapes.append(label(MARGIN + width * part, bottom + 18, f"{rate_max * part:,.0f}", anchor="middle"))
+    for (name, curve), colour in zip(series.items(), COLOURS, strict=False):
         placed = [
-            (MARGIN + inner_w * rate / rate_max, HEIGHT - MARGIN - inner_h * latency / latency_max, inflight)
+            (
+                round(MARGIN + width * rate / rate_max),
+                round(bottom - height * latency / latency_max),
+                inflight,
+            )
             for inflight, rate, latency in curve
         ]
-        line = " ".join(f"{x:.1f},{y:.1f}" for x, y, _ in placed)
-        parts.append(f'<polyline points="{line}" fill="none" stroke="{colour}" stroke-width="2"/>')
+        shapes.append(polyline(" ".join(f"{x},{y}" for x, y, _ in placed), colour))
         for x, y, inflight in placed:
-            parts.append(f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3.5" fill="{colour}"/>')
-            parts.append(f'<text x="{x + 6:.1f}" y="{y - 6:.1f}" fill="{colour}">{inflight}</text>')
+            shapes.append(f"<circle cx='{x}' cy='{y}' r='3.5' fill='{colour}'/>")
+            shapes.append(label(x + 6, y - 6, str(inflight), fill=colour))
         x, y, _ = placed[-1]
-        parts.append(
-            f'<text x="{x:.1f}" y="{y + 18:.1f}" text-anchor="end" fill="{colour}" font-weight="bold">'
-            f"{name}</text>"
-        )
-    return "\n".join([*parts, "</svg>", ""])
+        shapes.append(label(x, y + 18, name, anchor="end", fill=colour))
+    return document(HEIGHT, shapes, WIDTH)

@@ -6,10 +6,9 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from scripts.replay.plot import WIDTH, grid_line, legend, svg
 from synod.history.format import Commit
 from synod.history.placements import Placements
-from synod.soak.plot import COLOURS, label
+from synod.soak.svg import COLOURS, WIDTH, document, grid_line, heading, label, legend
 
 LEFT, RIGHT, TOP, GAP = 56, 250, 84, 50
 CORE, CORE_HEIGHT = 1024, 18
@@ -42,10 +41,11 @@ def picture(history: Sequence[Moment], teams: Mapping[str, Sequence[str]], cores
     instances = sorted({instance for moment in history for _, instance in moment.cpu})
     panels = [("the cluster", "", cores_each * len(instances))]
     panels += [(f"agent {number}", name, cores_each) for number, name in enumerate(instances, 1)]
-    shapes = [
-        label(LEFT, 24, "Cores reserved by each team's tasks", size=17),
-        label(LEFT, 44, "One run of make demo-shared, drawn from the journal's history"),
-    ]
+    shapes = heading(
+        LEFT,
+        "Cores reserved by each team's tasks",
+        "One run of make demo-shared, drawn from the journal's history",
+    )
     top = TOP
     for title, instance, cores in panels:
         shapes += [label(LEFT, top - 8, title, size=14), *_panel(history, list(teams), instance, cores, top)]
@@ -54,7 +54,7 @@ def picture(history: Sequence[Moment], teams: Mapping[str, Sequence[str]], cores
         x, y = WIDTH - RIGHT + 14, TOP + 56 * row
         shapes += legend(x, y, f"{team}: {lines[0]}", COLOURS[number])
         shapes += [label(x + 18, y + 10 + 16 * line, text) for line, text in enumerate(lines[1:], 1)]
-    return svg(top - GAP // 3, shapes)
+    return document(top - GAP // 3, shapes)
 
 
 def _panel(history: Sequence[Moment], teams: Sequence[str], instance: str, cores: int, top: int) -> list[str]:

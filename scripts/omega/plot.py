@@ -8,8 +8,7 @@ from math import log10
 
 from scripts.omega.experiment import WAYS, Point
 from scripts.omega.workload import Scenario, title
-from scripts.replay.plot import grid_line, legend, svg
-from synod.soak.plot import COLOURS, label
+from synod.soak.svg import COLOURS, document, grid_line, heading, label, legend, polyline
 
 LEFT, TOP = 56, 110
 PANEL_WIDTH, PANEL_HEIGHT, COLUMN = 170, 200, 244
@@ -44,15 +43,14 @@ def plot(scenarios: Sequence[Scenario], points: Sequence[Point]) -> str:
         f"{title(scenarios)}; {len(points[0].batch.jobs)} batch jobs and {len(points[0].services.jobs)}"
         " services. Bars: the range of the seeds"
     )
-    shapes = [label(LEFT, 24, "Resource offers and shared state, by a service's decision time", size=17)]
-    shapes.append(label(LEFT, 44, subtitle))
+    shapes = heading(LEFT, "Resource offers and shared state, by a service's decision time", subtitle)
     for column, (way, colour) in enumerate(STYLES.items()):
         shapes += legend(LEFT + 130 * column, 56, way, colour)
     if any(it.services.unplaced or it.batch.unplaced for it in points):
         shapes.append(label(LEFT + 580, 66, "Hollow: some jobs still waited at the end"))
     for column, quantity in enumerate(QUANTITIES):
         shapes += _panel(quantity, points, LEFT + column * COLUMN, TOP)
-    return svg(TOP + PANEL_HEIGHT + 46, shapes)
+    return document(TOP + PANEL_HEIGHT + 46, shapes)
 
 
 def _panel(quantity: Quantity, points: Sequence[Point], left: int, top: int) -> list[str]:
@@ -75,7 +73,7 @@ def _panel(quantity: Quantity, points: Sequence[Point], left: int, top: int) -> 
         shift = round(APART * (number - (len(STYLES) - 1) / 2))
         spots = [(x_of(it.decision_s) + shift, y_of(quantity.of(it)), it) for it in points if it.way == way]
         line = " ".join(f"{x},{y}" for x, y, _ in spots)
-        shapes.append(f"<polyline points='{line}' fill='none' stroke='{colour}' stroke-width='1.5'/>")
+        shapes.append(polyline(line, colour))
         for x, y, point in spots:
             least, most = map(y_of, point.span(quantity.of))
             fill = "#fff" if quantity.is_lower_bound(point) else colour

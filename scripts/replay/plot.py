@@ -9,14 +9,13 @@ from statistics import fmean
 from scripts.replay.report import CREDIT, Run
 from scripts.replay.scenario import Scenario
 from scripts.replay.trace import PRIORITY_MAX, Size
-from synod.soak.plot import COLOURS, GRID, label
+from synod.soak.svg import COLOURS, MUTED, WIDTH, document, grid_line, heading, label, legend
 
-WIDTH, PANEL_HEIGHT, PANEL_GAP = 1000, 170, 56
+PANEL_HEIGHT, PANEL_GAP = 170, 56
 LEFT, RIGHT, TOP = 56, 230, 84
 TEAMS_SHOWN = 6
 POINTS_MAX = 180
 HOUR_STEPS = (1, 2, 5, 10, 20, 50, 100, 1_000, 10_000)
-OTHERS = "#c9ced4"
 
 
 def plot(runs: Mapping[str, Run], subtitle: str) -> str:
@@ -30,8 +29,7 @@ def plot(runs: Mapping[str, Run], subtitle: str) -> str:
     teams = [team for team, _ in use.most_common(TEAMS_SHOWN)]
     height = TOP + len(runs) * (PANEL_HEIGHT + PANEL_GAP)
     shapes = [
-        label(LEFT, 24, f"Each team's share of the cluster's {Size._fields[scenario.scarcer]}", size=17),
-        label(LEFT, 44, subtitle),
+        *heading(LEFT, f"Each team's share of the cluster's {Size._fields[scenario.scarcer]}", subtitle),
         label(LEFT, height - 12, CREDIT),
     ]
     for number, (name, run) in enumerate(runs.items()):
@@ -39,23 +37,7 @@ def plot(runs: Mapping[str, Run], subtitle: str) -> str:
     names = [*(f"{team}: {_share(scenario, team)}" for team in teams), "all other teams"]
     for row, (name, colour) in enumerate(reversed(list(zip(names, _colours(teams), strict=True)))):
         shapes += legend(WIDTH - RIGHT + 14, TOP + 20 * row, name, colour)
-    return svg(height, shapes)
-
-
-def svg(height: int, shapes: Sequence[str]) -> str:
-    head = [
-        f"<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {WIDTH} {height}' font-family='sans-serif'>",
-        f"<rect width='{WIDTH}' height='{height}' fill='#fff'/>",
-    ]
-    return "\n".join([*head, *shapes, "</svg>\n"])
-
-
-def legend(x: int, y: int, name: str, colour: str) -> list[str]:
-    return [f"<rect x='{x}' y='{y}' width='12' height='12' fill='{colour}'/>", label(x + 18, y + 10, name)]
-
-
-def grid_line(left: int, y: float, width: int, value: str) -> list[str]:
-    return [f"<path d='M{left} {y}h{width}' stroke='{GRID}'/>", label(left - 6, y + 4, value, anchor="end")]
+    return document(height, shapes)
 
 
 def _panel(name: str, run: Run, teams: Sequence[str], top: int, seconds: float) -> list[str]:
@@ -81,7 +63,7 @@ def _panel(name: str, run: Run, teams: Sequence[str], top: int, seconds: float) 
 
 
 def _colours(teams: Sequence[str]) -> list[str]:
-    return [*COLOURS[: len(teams)], OTHERS]
+    return [*COLOURS[: len(teams)], MUTED]
 
 
 def _share(scenario: Scenario, name: str) -> str:

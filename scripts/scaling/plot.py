@@ -5,10 +5,9 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 
-from scripts.replay.plot import OTHERS, WIDTH, grid_line, legend, svg
 from scripts.scaling.loads import HOUR_S, TICK_S
 from scripts.scaling.simulation import Run
-from synod.soak.plot import COLOURS, label
+from synod.soak.svg import COLOURS, MUTED, WIDTH, document, grid_line, heading, label, legend, polyline
 
 LEFT, RIGHT, TOP = 56, 24, 104
 PANEL_HEIGHT, PANEL_GAP = 130, 56
@@ -19,13 +18,13 @@ SHORT_S = 2 * HOUR_S
 
 def plot(runs: Mapping[str, Mapping[str, Run]], subtitle: str) -> str:
     """Return the file's text. ``runs``: by load, then by scaler."""
-    shapes = [label(LEFT, 24, "Tasks that serve, and the load on them", size=17), label(LEFT, 44, subtitle)]
-    names = [*zip(next(iter(runs.values())), COLOURS, strict=False), ("load, in fully busy tasks", OTHERS)]
+    shapes = heading(LEFT, "Tasks that serve, and the load on them", subtitle)
+    names = [*zip(next(iter(runs.values())), COLOURS, strict=False), ("load, in fully busy tasks", MUTED)]
     for column, (name, colour) in enumerate(names):
         shapes += legend(LEFT + 190 * column, 56, name, colour)
     for row, (name, by_scaler) in enumerate(runs.items()):
         shapes += _panel(name, list(by_scaler.values()), TOP + row * (PANEL_HEIGHT + PANEL_GAP))
-    return svg(TOP + len(runs) * (PANEL_HEIGHT + PANEL_GAP) - 20, shapes)
+    return document(TOP + len(runs) * (PANEL_HEIGHT + PANEL_GAP) - 20, shapes)
 
 
 def _panel(name: str, runs: Sequence[Run], top: int) -> list[str]:
@@ -43,10 +42,9 @@ def _panel(name: str, runs: Sequence[Run], top: int) -> list[str]:
         hours = ticks * TICK_S / HOUR_S * part / 4
         shapes.append(label(LEFT + width * part / 4, bottom + 15, f"{hours:g} h", anchor="middle"))
     area = " ".join(at(tick, max(runs[0].load[tick : tick + stride])) for tick in range(0, ticks, stride))
-    shapes.append(f"<polygon points='{at(0, 0)} {area} {at(ticks, 0)}' fill='{OTHERS}'/>")
+    shapes.append(f"<polygon points='{at(0, 0)} {area} {at(ticks, 0)}' fill='{MUTED}'/>")
     for run, colour in reversed(list(zip(runs, COLOURS, strict=False))):
-        line = _steps(run.serving[:ticks], at)
-        shapes.append(f"<polyline points='{line}' fill='none' stroke='{colour}' stroke-width='1.5'/>")
+        shapes.append(polyline(_steps(run.serving[:ticks], at), colour))
     return shapes
 
 
