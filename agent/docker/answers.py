@@ -117,7 +117,7 @@ def parse_time(text: str | None) -> float | None:
     match = _TIME.fullmatch(text or "")
     if match is None or text == _NO_TIME:
         return None
-    whole = datetime.datetime.fromisoformat(match[1] + match[3].replace("Z", "+00:00"))
+    whole = datetime.datetime.fromisoformat(match[1] + match[3])
     return whole.timestamp() + float(match[2] or 0)
 
 

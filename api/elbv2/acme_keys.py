@@ -62,5 +62,7 @@ def certificate_id(chain: bytes) -> str:
         return ""
     serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)  # as in DER
     return (
-        ".".join(urlsafe_b64encode(part).decode().rstrip("=") for part in (issuer, serial)) if issuer else ""
+        ".".join(urlsafe_b64encode(part, padded=False).decode() for part in (issuer, serial))
+        if issuer
+        else ""
     )

@@ -75,14 +75,14 @@ class RecoveryKey:
         """Return the key in a text, which may have other words around it. Raises ``RecoveryKeyInvalid``."""
         word = next((word for word in text.split() if word.startswith(PREFIX)), "")
         try:
-            raw = base64.b32decode(word.removeprefix(PREFIX) + "====", casefold=True)
+            raw = base64.b32decode(word.removeprefix(PREFIX), casefold=True, padded=False)
             return cls(X25519PrivateKey.from_private_bytes(raw))
         except ValueError:
             raise RecoveryKeyInvalid(f"expected {PREFIX} and 52 letters and digits") from None
 
     def reveal(self) -> str:
         """Return the key as its owner keeps it."""
-        return PREFIX + base64.b32encode(self._private.private_bytes_raw()).decode().rstrip("=").lower()
+        return PREFIX + base64.b32encode(self._private.private_bytes_raw(), padded=False).decode().lower()
 
     def decrypt(self, envelope: Envelope) -> NodeKeys:
         """Raises ``RecoveryKeyInvalid``."""

@@ -56,8 +56,8 @@ def parse_token(text: str) -> JoinToken:
 
 
 def _text(data: bytes) -> str:
-    return base64.b32encode(data).decode().rstrip("=").lower()
+    return base64.b32encode(data, padded=False).decode().lower()
 
 
 def _bytes(text: str) -> bytes:
-    return base64.b32decode(text.upper() + "=" * (-len(text) % 8))
+    return base64.b32decode(text.upper(), padded=False)

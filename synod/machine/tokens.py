@@ -38,7 +38,7 @@ class MachineToken(NamedTuple):
     def __str__(self) -> str:
         text = f"{self.cluster} {','.join(self.endpoints)} {','.join(self.roles)} {self.machines}"
         data = bytes.fromhex(self.fingerprint) + self.secret + text.encode()
-        return PREFIX + base64.urlsafe_b64encode(data + _checksum(data)).decode().rstrip("=")
+        return PREFIX + base64.urlsafe_b64encode(data + _checksum(data), padded=False).decode()
 
     def __repr__(self) -> str:
         return f"MachineToken({self.cluster})"  # a log must not show it
