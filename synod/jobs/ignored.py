@@ -196,10 +196,10 @@ def _read(path: str, directory: str, *, is_own: bool = False) -> Iterator[_Rules
         raise InputInvalid(f"{path}: {error.strerror}") from None
     text = text_of(data, path, "strict" if is_own else "surrogateescape")  # to Git, patterns are bytes
     patterns: list[Any] = []
-    for number, line in enumerate(re.split(r"\r\n?|\n", text), 1):
+    for number, line in enumerate(text.encode(errors="surrogateescape").splitlines(), 1):
         try:
             # To the library `a/**` is the directory too; to Git, only what is in it.
-            pattern = re.sub(r"(^!?|/)\*\*(/?) *$", r"\1**/*\2", line)
+            pattern = re.sub(r"(^!?|/)\*\*(/?) *$", r"\1**/*\2", os.fsdecode(line))
             pattern = re.sub(r"\[:([a-z]+):]", lambda name: _CLASSES.get(name[1], name[0]), pattern)
             patterns += GitIgnoreSpec.from_lines([pattern]).patterns
         except (ValueError, re.error) as error:

@@ -1,5 +1,8 @@
 """All text that people give to Synod is UTF-8, with or without a byte-order mark. No encoding is guessed."""
 
+import subprocess
+import sys
+
 import pytest
 
 from api.aws.errors import ApiError
@@ -80,3 +83,14 @@ def test_an_ignore_file_in_utf_16_is_refused_since_it_would_ignore_nothing(tmp_p
     (tmp_path / name).write_text("*.pem\n", encoding)
     with pytest.raises(InputInvalid, match=rf"{name}: byte \d+ is not UTF-8 text"):
         Choice(str(tmp_path), pytest.fail).add_default()
+
+
+@pytest.mark.slow
+def test_ignored_names_match_in_a_locale_that_is_not_utf_8(tmp_path):
+    (tmp_path / ".gitignore").write_text("schlüssel\n", "utf-8")
+    (tmp_path / "schlüssel").touch()
+    (tmp_path / "run").touch()
+    program = f"from synod.jobs.files import Choice; c = Choice('{tmp_path}', print)\n"
+    program += "c.add_default(); print(*c.paths)"
+    locale = {"LC_ALL": "C", "PYTHONUTF8": "0"}
+    assert subprocess.check_output([sys.executable, "-c", program], env=locale) == b"run\n"
