@@ -105,7 +105,7 @@ def _record(name: str, release: Release, target: Path) -> None:
 
 
 def _prolong_certificates(source: Path) -> None:
-    """Make the release issue certificates for a century, so that a recording does not expire."""
+    """Make the CA and its first certificates last a century. ``synod up`` replaces those that expire."""
     if (file := source / "journal/security/authority.py").exists():
         text, count = re.subn(r"(?m)^(\w*LIFE = timedelta)\(days=\d+\)", r"\1(days=36500)", file.read_text())
         assert count == 2, f"{file} must set the life of certificates and that of the authority"

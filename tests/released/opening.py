@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from datetime import UTC, datetime
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,8 @@ from tests.synod.cli.conftest import Synod
 
 def set_clock_back(monkeypatch: pytest.MonkeyPatch, file: Path, to: float) -> None:
     """Set the wall clock of this process and of local clusters, since tasks, logs and messages expire."""
+    # TLS keeps to the real clock, so `synod up` must see that a certificate has expired, and replace it.
+    monkeypatch.setattr("synod.local.identities.time", SimpleNamespace(time=time.time))
     file.write_text(str(to - time.time()))
     for name in ("time", "time_ns"):
         monkeypatch.setattr(time, name, getattr(time, name))  # so that it is put back
