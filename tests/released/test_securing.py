@@ -18,7 +18,7 @@ from tests.support.members import synod
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("recording", recordings("nodes", "0.1.0"))]
+pytestmark = pytest.mark.slow
 
 
 class Restarted(LocalCluster):
@@ -35,6 +35,7 @@ class Restarted(LocalCluster):
         self.start_node(node)
 
 
+@pytest.mark.parametrize("recording", recordings("nodes", "0.1.0"))
 def test_plain_nodes_come_to_require_tls_one_by_one_under_load(recording: Recording, tmp_path: Path) -> None:
     cluster = Restarted.load(recording.unpack(tmp_path) / "cluster")
     cluster.told = {}
@@ -100,9 +101,8 @@ def test_plain_nodes_come_to_require_tls_one_by_one_under_load(recording: Record
         cluster.stop()  # its tasks
 
 
-def test_up_gives_an_old_folder_identities_and_its_programs_go_on(
-    recording: Recording, tmp_path: Path
-) -> None:
+def test_up_gives_an_old_folder_identities_and_its_programs_go_on(tmp_path: Path) -> None:
+    recording = Recording("fb476e4", "nodes")  # later releases store the choice of --tls
     cluster = LocalCluster.load(recording.unpack(tmp_path) / "cluster")
     instances = [cluster.instance_of(agent) for agent in cluster.agents]
     try:
