@@ -1,4 +1,4 @@
-"""The refusal of nodes whose release is too old to work with this one. PURE.
+"""The refusal of nodes whose release is too old to work with this one.
 
 No release states its version on the wire, so an old node is recognized by a field that it leaves unset. A
 client sees that in the status, which it reads before any other call. A peer sees it in the first Prepare,
