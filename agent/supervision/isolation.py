@@ -7,6 +7,7 @@ import json
 import os
 import resource
 import signal
+import warnings  # noqa: F401  # os.execvpe imports it, when the task's user may be unable to read it
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from agent.supervision.state import call_libc, is_alive, read_bytes, read_json, write_all
