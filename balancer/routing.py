@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from types import MappingProxyType
 
 from balancer.matching import acl_of, canonical_forms, quoted
 from balancer.wanted import is_tcp
@@ -12,7 +11,7 @@ from cluster.records.balancing import REDIRECT_DEFAULTS
 
 BACKEND = "g-"
 """Before the name of a target group."""
-_NONE: Mapping[str, str] = MappingProxyType({})
+_NONE: Mapping[str, str] = frozendict()
 
 
 def routes(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
-from types import MappingProxyType
 from typing import NamedTuple
 
 from balancer.slots import Place
@@ -42,24 +41,24 @@ class Wanted(NamedTuple):
     """By group."""
     troubles: tuple[str, ...]
     """What cannot be served, and why, for people."""
-    balancers: Mapping[str, Balancer] = MappingProxyType({})
+    balancers: Mapping[str, Balancer] = frozendict()
     aliases: tuple[AliasPort, ...] = ()
-    clients: Mapping[int, frozenset[str]] = MappingProxyType({})
+    clients: Mapping[int, frozenset[str]] = frozendict()
     """By the port of a listener that has security groups, the ranges and addresses that may connect."""
-    refused: Mapping[Place, str] = MappingProxyType({})
+    refused: Mapping[Place, str] = frozendict()
     """The targets that security groups, routes or tunnels keep from all their load balancers, and why."""
     barred: frozenset[tuple[str, str]] = frozenset()
     """(load balancer, target group): the group has a target that only other load balancers may reach."""
     splits: Sequence[Split] = ()
     """The listeners have them already."""
-    certificates: Mapping[str, Certificate] = MappingProxyType({})
+    certificates: Mapping[str, Certificate] = frozendict()
     """By host, those from ACME that have a route."""
     http_port: int = 0
     """Where their challenges come in."""
     listeners_revision: int = 0
-    narrowed: Mapping[tuple[int, str], Sequence[str]] = MappingProxyType({})
+    narrowed: Mapping[tuple[int, str], Sequence[str]] = frozendict()
     """By port and supplied certificate, the hosts left to it, if others of its hosts have one from ACME."""
-    gateways: Mapping[str, str] = MappingProxyType({})
+    gateways: Mapping[str, str] = frozendict()
     """By a machine's address, where its host ports are reached: see ``balancer.tunnels``."""
 
     def balancer_of(self, listener: Listener) -> Balancer:

@@ -24,8 +24,6 @@ import msgpack
 from journal.offers import INT64_MAX, INT64_MIN
 from journal.util.lazy import dataclass
 
-T = typing.TypeVar("T")
-
 TIME_S_MIN, TIME_S_MAX = -62_135_596_800, 253_402_300_799
 """The years 1 to 9999, as ``datetime`` has them."""
 _TIMES = ("_at", "_until", "_date", "_time", "since", "through")

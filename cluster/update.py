@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Collection
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from cluster.codec import Record, RecordInvalid
 from cluster.offers.common import label_of
@@ -23,10 +23,7 @@ from journal.offers import Delete, Offer, Put, Reason, prefix_range
 from journal.types import Revision
 from journal.util.lazy import dataclass
 
-T = TypeVar("T")
-S_co = TypeVar("S_co", covariant=True)
-
-Decide = Callable[[S_co], tuple[Offer | None, T] | Awaitable[tuple[Offer | None, T]]]
+type Decide[S, T] = Callable[[S], tuple[Offer | None, T] | Awaitable[tuple[Offer | None, T]]]
 
 ATTEMPTS_MAX = 50
 
@@ -46,18 +43,18 @@ class SetAside(JournalError):
         super().__init__(f"The record {self.key} is invalid ({reason}). Repair or delete it.")
 
 
-class Replicated(Protocol[S_co]):
+class Replicated[S](Protocol):
     """A local copy of part of the journal, such as a ``cluster.feed.Feed``."""
 
     @property
-    def state(self) -> S_co: ...
+    def state(self) -> S: ...
     async def reached(self, revision: int) -> object: ...
 
 
-async def change[S_co, T](
+async def change[S, T](
     journal: Journal,
-    feed: Replicated[S_co],
-    decide: Decide[S_co, T],
+    feed: Replicated[S],
+    decide: Decide[S, T],
     *,
     final: Collection[Reason] = FINAL,
 ) -> T:

@@ -20,7 +20,7 @@ ELEMENTS_MAX = 256
 """A larger set, such as a blocklist, "may" match: reading it for each packet would take seconds."""
 _VERDICTS = ("accept", "queue", "drop", "reject", "return", "jump", "goto")
 _PROTOCOLS = {6: "tcp", 17: "udp"}
-_ABSENT = object()
+_ABSENT = sentinel("_ABSENT")
 """The value of a field of a header that the packet does not have."""
 
 Maybe = bool | None

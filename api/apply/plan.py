@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import field
-from types import MappingProxyType
 from typing import NamedTuple
 
 from api.apply import takeover
@@ -41,7 +40,7 @@ class Wishes(NamedTuple):
     take_over: bool = False
     is_administrator: bool = False
     """Only such a caller may have containers from outside stopped, and their data copied."""
-    releases: Mapping[str, Deployment] = MappingProxyType({})
+    releases: Mapping[str, Deployment] = frozendict()
     """Of a rollback: by service, what it is to run again."""
     back_to: int = 0
     """Of a rollback: the number of that release."""

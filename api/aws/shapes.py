@@ -121,7 +121,7 @@ def answer(shape: Any, value: object) -> Any:
     return made
 
 
-_UNFIT = object()
+_UNFIT = sentinel("_UNFIT")
 _Maker = Callable[[Any], Any]
 """Makes a value of one shape; ``_UNFIT`` of what is none."""
 

@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import field
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from structlog.typing import FilteringBoundLogger
 
@@ -47,13 +47,11 @@ if TYPE_CHECKING:
 type StillEmpty = Callable[[ClusterState], Offer]
 """Returns the condition that an instance has no logs left to move, or raises ``ApiError``."""
 
-T = TypeVar("T")
-A = TypeVar("A", bound=Arns)
 """What makes and reads the ARNs of a service."""
 
 CHANGES_MAX = update.ATTEMPTS_MAX
 
-Decide = update.Decide[ClusterState, T]
+type Decide[T] = update.Decide[ClusterState, T]
 
 _NO_QUEUES = Queues()
 
@@ -248,8 +246,8 @@ class Call[A: Arns]:
         return items
 
 
-Handler = Callable[[Call[A]], Awaitable[Mapping[str, Any]]]
-Needs = Callable[[Call[A]], Iterable[Need]]
+type Handler[A: Arns] = Callable[[Call[A]], Awaitable[Mapping[str, Any]]]
+type Needs[A: Arns] = Callable[[Call[A]], Iterable[Need]]
 """Returns what a call would do, by its parameters and the state, before it does it. Raises ``ApiError``."""
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from api.aws import tags
@@ -31,7 +30,7 @@ RECORD_BYTES_MAX = 128 * 1024
 
 class Change(NamedTuple):
     put: Sequence[NetworkResource] = ()
-    answer: Answer = MappingProxyType({"Return": True})
+    answer: Answer = frozendict(Return=True)
     delete: Sequence[NetworkResource] = ()
     unchanged: Sequence[bytes] = ()
     """The prefixes of further keys that it was decided from."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from api.auth.policy.needs import Need
 from api.auth.policy.tenants import CLUSTER
@@ -18,9 +17,8 @@ from cluster.records import ClusterStatus, DefinitionStatus, Tag, TaskDefinition
 from cluster.state import At, ClusterState
 from journal.util.lazy import dataclass
 
-V = TypeVar("V")
 Failure = dict[str, str]
-FailureOf = Callable[[V], Failure | None]
+type FailureOf[V] = Callable[[V], Failure | None]
 """Says why something that exists is one of a batch call's ``failures`` all the same."""
 
 

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from functools import lru_cache
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from cluster.arn import Arn
@@ -47,7 +46,7 @@ class Need(NamedTuple):
     """Such as ``ecs:RunTask``."""
     resource: str = "*"
     """The ARN of what it would do it to; ``*`` where it is to nothing by name."""
-    context: Mapping[str, str] = MappingProxyType({})
+    context: Mapping[str, str] = frozendict()
     """What conditions may ask for, by key in lower case, such as ``ecs:cluster``."""
     checks_streams: bool = False
     """Whether the call checks each log stream that it uses. If not, a Deny of one covers its whole group."""

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, wraps
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, cast, overload
 
 import trio
 
@@ -34,10 +34,6 @@ if TYPE_CHECKING:
     from journal.security.credentials import Credentials
     from journal.snapshots.serve import SnapshotPart
     from journal.versions import Record
-
-P = ParamSpec("P")
-T = TypeVar("T")
-R = TypeVar("R", covariant=True)
 
 
 def finish[T](coroutine: Coroutine[Any, Any, T]) -> T:
@@ -63,7 +59,7 @@ class Awaiting:
         return coroutine
 
 
-class Method(Protocol[P, R]):
+class Method[**P, R](Protocol):
     """The type of a method that blocks under ``journal.sync``, and is awaited under ``journal.aio``."""
 
     @overload
@@ -174,7 +170,7 @@ class Facade:
     # Transactions and iterators keep their state on the caller's side, and only their reads run in the
     # client's thread. So a result that arrives after the caller was cancelled changes no state.
 
-    def _transact(
+    def _transact[T](
         self,
         function: Callable[[Transaction], Awaitable[T]],
         original: object,
@@ -238,7 +234,7 @@ class TailFacade[E: TailMessage | SnapshotPage]:
     def has_message(self) -> bool:
         return self._tail.has_message
 
-    async def _next(self, take: Callable[[], T | None], timeout_s: float = float("inf")) -> T | None:
+    async def _next[T](self, take: Callable[[], T | None], timeout_s: float = float("inf")) -> T | None:
         is_over = False
         while True:  # another thread may take what has arrived
             self._thread.check_usable()
@@ -273,7 +269,7 @@ class ReplicaFacade:
         self._portal = portal
         self._thread = portal.thread
 
-    def _read(self, read: Callable[[], T]) -> T:
+    def _read[T](self, read: Callable[[], T]) -> T:
         self._thread.check_usable()
         with self._replica.lock:
             return read()

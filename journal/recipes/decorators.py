@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, cast, overload
 
 from journal.client import Journal, Transaction
 from journal.client.facade import Facade
@@ -17,11 +17,8 @@ if TYPE_CHECKING:
     from journal.aio import AsyncJournal
     from journal.sync import SyncJournal
 
-P = ParamSpec("P")
-T = TypeVar("T", covariant=True)
 
-
-class Call(Protocol[P, T]):
+class Call[**P, T](Protocol):
     """A recipe that is a function: ``await`` it, except with ``journal.sync``."""
 
     @overload
@@ -32,7 +29,7 @@ class Call(Protocol[P, T]):
     def __call__(self, journal: SyncJournal, /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
-class Block(Protocol[P, T]):
+class Block[**P, T](Protocol):
     """A recipe that is a context manager: use ``async with``, or ``with`` for ``journal.sync``."""
 
     @overload

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from journal.security.policy import Caller
 
-Connected = TypeVar("Connected", contravariant=True)
 Trailers = Iterable[tuple[str, str | bytes]]
 
 
@@ -192,7 +191,7 @@ class Call:
             self.work.cancel()
 
 
-class CallDispatcher(Protocol[Connected]):
+class CallDispatcher[Connected](Protocol):
     """The dispatcher that serves the calls of all connections; ``Connected`` is the connection type."""
 
     streams_max: int

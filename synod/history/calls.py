@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from journal.client import Journal, OfferId, SnapshotPage, Tail, TailMessage
 from journal.client.pending import Pending
@@ -32,8 +32,7 @@ from synod.history.client import (
 from synod.history.record import Recorder
 from synod.history.run_log import RunLabel, record_transact
 
-T = TypeVar("T")
-Call = Callable[..., Awaitable[T]]
+type Call[T] = Callable[..., Awaitable[T]]
 Fields = dict[str, Any]
 
 
@@ -118,7 +117,7 @@ class _Calls:
             response = error_json(result) if isinstance(result, JournalError) else verdict_json(result)
             self._complete(self._offers.get(pending.sequence), response)
 
-    async def transact(self, method: Call[T], port: object, function: Call[T], **terms: Any) -> T:
+    async def transact[T](self, method: Call[T], port: object, function: Call[T], **terms: Any) -> T:
         return await record_transact(self._recorder, self._name, partial(method, port, **terms), function)
 
     async def outcome(self, method: Call[Verdict | None], offer_id: OfferId, **terms: Any) -> Verdict | None:

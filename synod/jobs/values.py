@@ -6,14 +6,13 @@ import math
 import re
 from collections.abc import Callable, Collection, Mapping
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from api.files.shape import Unfit, as_map, integer, items, join, said, text, unknown
 from cluster.batch.submission import DURATION_S_MAX
 from synod import units
 
-T = TypeVar("T")
-Reader = Callable[[Any, str], T]
+type Reader[T] = Callable[[Any, str], T]
 
 AMOUNT_MAX = 2**31 - 1
 
