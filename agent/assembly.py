@@ -4,8 +4,6 @@ Runtimes call the loop and some features, which are built from the runtimes. Tha
 by functions that look at the finished ``Context``. Nothing calls them before the agent runs.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -1,7 +1,5 @@
 """Runs containers and processes on one agent, by dispatching each call to its task's runtime."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import field

@@ -4,8 +4,6 @@ Whatever starts agents must not end their tasks with them: under systemd that is
 ``KillMode=process``.
 """
 
-from __future__ import annotations
-
 import os
 import uuid
 from contextlib import AsyncExitStack, closing

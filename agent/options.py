@@ -1,7 +1,5 @@
 """The agent's startup options and their validation."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The loop of an agent's periodic chores."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

@@ -4,8 +4,6 @@ A runtime keeps its own durable notes of what it started, so that it can be aske
 after an agent's crash. Containers are named by (task, container).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import field, replace
 from typing import Protocol, runtime_checkable

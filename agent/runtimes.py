@@ -1,7 +1,5 @@
 """Sets up the runtimes that an agent's options name, and finds out what its machine can do."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import AsyncExitStack

@@ -34,8 +34,6 @@ Called with ``--beside FOLDER COMMAND…`` it runs a command as if in the contai
 groups, with its user, limits, environment and working folder (health checks, ``synod exec``).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

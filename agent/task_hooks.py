@@ -8,8 +8,6 @@ task; the others say what follows. Any other error that a docstring does not nam
 agent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from pathlib import Path
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Entry point of the API process: ``run(options)``. Expected errors give one log line and an exit code."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Prometheus metrics of an API process: the requests that it served, and the state of the clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The list of services at the API's endpoint. To add one, write a package and add a line here."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import trio

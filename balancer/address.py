@@ -1,7 +1,5 @@
 """Follows the machine's address, which may come late or change: the port and the source depend on it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 

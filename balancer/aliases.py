@@ -4,8 +4,6 @@ Each named port of a service is a target group that exists only here. So its tas
 drained like any other targets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from balancer.wanted import AliasPort, Wanted

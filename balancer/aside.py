@@ -5,8 +5,6 @@ balancer holds stays a target, subject to its health checks; the hold has its ad
 A load balancer, listener, target group or alias stays as this process last served it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from balancer.wanted import Wanted

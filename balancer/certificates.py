@@ -3,8 +3,6 @@
 A secret that is deleted, or whose new value is no certificate, changes nothing: the last good one is served.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 A check returns why the target failed, as HAProxy would name it, or "" if it passed.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 from dataclasses import field

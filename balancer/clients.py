@@ -1,7 +1,5 @@
 """Client allowlists for each port, as HAProxy pattern files. They change without a reload. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv6Network
 

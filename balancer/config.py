@@ -3,8 +3,6 @@
 Paths are relative to the balancer's folder, where HAProxy runs: the path of a socket has to be short.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ That log is a ring, which costs the same to read at any rate. HAProxy's ``rtime`
 1,024 requests, however old they are.
 """
 
-from __future__ import annotations
-
 import csv
 import operator
 import re

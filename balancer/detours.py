@@ -4,8 +4,6 @@ Task subnets are unique only within an ECS cluster, and an agent routes those of
 cluster may have an address in one of them, where a stranger would pass its checks and get its requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Set
 from contextlib import suppress
 from functools import lru_cache

@@ -4,8 +4,6 @@ A task sees only the machine's address, whichever load balancer or client of an 
 balancer knows, so it applies the task's rules to them, and each load balancer's own rules too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Set
 from functools import cached_property, reduce
 from typing import NamedTuple

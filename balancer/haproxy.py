@@ -1,7 +1,5 @@
 """Manages HAProxy: starts it, reloads it without losing a connection, and controls it through its sockets."""
 
-from __future__ import annotations
-
 import csv
 import fcntl
 import os

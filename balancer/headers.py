@@ -1,7 +1,5 @@
 """The headers that an HTTP listener sets on requests and responses, as HAProxy configuration. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from balancer.matching import quoted, regsub

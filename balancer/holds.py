@@ -8,8 +8,6 @@
 Agents let a held task drain before they stop it, and keep its port from others (``agent.decide.traffic``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Set
 from dataclasses import replace
 

@@ -7,8 +7,6 @@ A host's plain route redirects once its certificate is served everywhere. Until 
 unless the site was served in plaintext before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Set
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Each round begins with what HAProxy and the journal say, so a kill at any point 
 balancer does not see. HAProxy is served first and the journal last: it may be away.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import socket

@@ -3,8 +3,6 @@
 HAProxy goes on when it ends, whichever way; ``retire`` ends that.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

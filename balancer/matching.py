@@ -8,8 +8,6 @@ What users write gets into the configuration only as a quoted word, or as a regu
 just that text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Set
 from urllib.parse import unquote_to_bytes

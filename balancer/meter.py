@@ -7,8 +7,6 @@ That one spreads what HAProxy counted meanwhile over the gap, unless the gap is 
 before a reload served in the gap is lost.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Metrics of a balancer and its HAProxy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

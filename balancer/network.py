@@ -1,7 +1,5 @@
 """Reads the network configuration of the balancer's machine: addresses, routes and free ports."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -7,8 +7,6 @@ HAProxy cannot read a gRPC status, which comes in trailers. It only connects to 
 go on here, at the group's interval, while they get requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Set
 from weakref import WeakValueDictionary
 

@@ -1,7 +1,5 @@
 """A listener's rules as HAProxy configuration. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from balancer.matching import acl_of, canonical_forms, quoted

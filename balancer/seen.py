@@ -1,7 +1,5 @@
 """Derives the health of targets from the status of their HAProxy server slots. PURE."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from balancer.slots import Slot

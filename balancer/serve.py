@@ -1,7 +1,5 @@
 """The balancer's listener for the cluster: serves its history of request metrics to authorized callers."""
 
-from __future__ import annotations
-
 from contextlib import aclosing, suppress
 from http import HTTPStatus
 

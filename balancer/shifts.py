@@ -1,7 +1,5 @@
 """A balancer's reports on staged releases: the traffic share it gives each, and the errors since. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 
 from balancer.counts import Counts

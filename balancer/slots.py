@@ -4,8 +4,6 @@ A slot is a server of HAProxy's configuration that is given an address while it 
 reload. Who reads HAProxy knows what is in each slot, so nothing of it is kept anywhere else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ A target without a tunnel is refused, unless its group uses TLS. Two kinds are s
 addresses outside the cluster, and (data of 1.0.0) those on a machine that has had no tunnel since then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from functools import lru_cache

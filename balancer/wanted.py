@@ -1,7 +1,5 @@
 """Derives the balancer's desired state from the cluster state. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import ip_address

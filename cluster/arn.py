@@ -1,7 +1,5 @@
 """Amazon Resource Names: ``arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE``. PURE."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -8,8 +8,6 @@ Fields of a later version are kept in ``extra`` and written back, so that an old
 does not erase what it does not understand.
 """
 
-from __future__ import annotations
-
 import math
 import types
 import typing

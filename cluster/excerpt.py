@@ -4,8 +4,6 @@ Most of an old cluster's records are of tasks and jobs that have ended, and deco
 would spend its time on. What an excerpt has not read looks absent, so each method says what it provides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -9,8 +9,6 @@ Two ways:
   many requests). trio switches tasks only at an await, so what is read without one is of one revision.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager

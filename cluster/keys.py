@@ -1,7 +1,5 @@
 """Builds the keys that ``cluster.kinds`` declares, and takes them apart. PURE."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable

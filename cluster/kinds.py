@@ -4,8 +4,6 @@ From these follow ``cluster.keys.parse``, the tables of ``ClusterState``, the pe
 ``cluster.access.roles``, what the API's reset deletes, and the tables in ``docs/reference/options.md``.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Common cluster operations: register a task definition, find and stop a task, drain an instance."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

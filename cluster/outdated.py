@@ -4,8 +4,6 @@ Only what runs counts. The record of an agent that is not connected may be of an
 the agent starts again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

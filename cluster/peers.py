@@ -3,8 +3,6 @@
 With an identity it is asked by TLS, and has to be the very one that is meant.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -8,8 +8,6 @@ A change that involves both uses ``change`` with an async ``decide``, ``Table.re
 In every case the deciding function may run several times, so it must have no side effects.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol

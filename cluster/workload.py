@@ -1,7 +1,5 @@
 """The cluster's ``journal.model.workload`` hooks: hints to journal nodes about its records. PURE."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -11,8 +11,6 @@ of the same name, so it takes the same arguments, raises the same errors and pro
 client is not tied to an event loop, and its leases are renewed even while the program's loop is blocked.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Tuning of Python's cyclic garbage collector."""
 
-from __future__ import annotations
-
 import gc
 
 CALM = 50_000, 20, 100

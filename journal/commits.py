@@ -19,8 +19,6 @@ prefix. A node too old to support exact keys then sends too much, never too litt
 the changes that it did not request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 

@@ -21,8 +21,6 @@ The contract of every connection method:
 This module must not import grpc, asyncio or the node.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from enum import Enum

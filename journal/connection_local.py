@@ -4,8 +4,6 @@ It does the work of the gRPC server without serialization: read barriers, the ta
 So a client, a node and everything between them can run in one thread on virtual time.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ batches are the clients' own packed bytes (``journal.offers``), concatenated wit
 decoded once on each node, when it is folded.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Any

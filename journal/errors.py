@@ -6,8 +6,6 @@ with this node's own disk or data directory (``StorageError``). Each message sta
 so that it can be shown to a user unchanged.
 """
 
-from __future__ import annotations
-
 from journal.types import NodeId, Revision
 
 

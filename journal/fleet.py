@@ -1,8 +1,6 @@
 """Lease TTLs, polling intervals and backoff that grow with the *fleet*, so that it cannot overload the
 nodes. The fleet is the clients in low-traffic mode (``journal.client.quiet``), such as agents. PURE."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from journal.util.lazy import dataclass

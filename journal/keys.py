@@ -26,8 +26,6 @@ N is the size of the floor's magnitude, and bytes are big-endian. The rest is 00
 it is 01 and the number as an IEEE 754 double, with all bits inverted if it is negative.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from typing import Any

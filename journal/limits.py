@@ -5,8 +5,6 @@ requests it admits. The ``FOLD_*`` constants affect verdicts, so all nodes must 
 one is a change of the journal's format.
 """
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 from journal.util.lazy import dataclass

@@ -7,8 +7,6 @@ compiled loops unpack whole tuples.
 A part that names a key or a lease must be authorized: see ``cluster.access.policy``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

@@ -34,8 +34,6 @@ positions.
 ``Expired``, else ``[reason, where, key, revision, label, value, actual, field]``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
 from enum import StrEnum

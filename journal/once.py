@@ -5,8 +5,6 @@ is sent, a read has the requested consistency, and any node may crash meanwhile.
 connections, batching and tails. In return it needs no event loop and does not import gRPC.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -6,8 +6,6 @@ per record, or per number, would cost several times as much. So a record object 
 Unused objects would also cost a fifth of a scan's time in Python's garbage collector.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Each has a real and a simulated implementation. The fifth such interface is ``journal.storage``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """A node's self-reported state: counters, status and alarms. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import field

@@ -14,8 +14,6 @@ the same name and waits for it, so it takes the same arguments and raises the sa
 it. An interrupt (Ctrl-C) cancels the underlying call.
 """
 
-from __future__ import annotations
-
 import inspect
 import threading
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ A ``Ballot`` is a Paxos proposal number, a ``Slot`` numbers the Paxos instances,
 the accepted offers. One slot carries many offers, so slots and revisions are never interchangeable.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar, NamedTuple, NewType
 
 NodeId = NewType("NodeId", int)

@@ -1,7 +1,5 @@
 """A key's record as readers see it: nodes, clients and replicas. PURE."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from journal.types import Revision

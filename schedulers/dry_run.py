@@ -3,8 +3,6 @@
 The same placement and the same judgement as in earnest; nothing is offered.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 

@@ -14,8 +14,6 @@ An instance whose agent is connected, but cannot see some tasks, is away for tho
 instance only for a task that it does not watch (``TaskView.is_watched_by``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import NamedTuple

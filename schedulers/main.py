@@ -4,8 +4,6 @@ It keeps nothing: whatever it knows is in the journal, so it may be killed and s
 and any number of copies may run at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Publishes the members of security groups and subnets: agents may not read each other's tasks. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from cluster import keys

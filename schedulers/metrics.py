@@ -1,7 +1,5 @@
 """Metrics of a scheduler process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client import Metric

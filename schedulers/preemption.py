@@ -1,7 +1,5 @@
 """Preemption victims and limits. Service releases use them to predict the job scheduler's choice. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import cached_property
 

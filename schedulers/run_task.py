@@ -6,8 +6,6 @@ in many. What one of them wins, the other sees as a conflict, and then as less r
 A gang is one offer for all of its tasks: they are placed together, or none of them is.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

@@ -6,8 +6,6 @@ filling it is one offer with the placing, so any number of copies of a scheduler
 that see the same slot free, one fills it. A scheduler keeps nothing, and may be killed at any time.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence

@@ -6,8 +6,6 @@ of the other a name: a ``Protocol``, or a module of its own.
 Run: ``python scripts/circles.py`` (``make check`` does). Prints the circles; exit code 1 if there are any.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from graphlib import CycleError, TopologicalSorter

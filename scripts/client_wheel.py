@@ -4,8 +4,6 @@ It holds the package ``journal``, and requires only what the clients and the rec
 the bounds are those of ``pyproject.toml``.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

@@ -10,8 +10,6 @@ through the ECS API. Last (``scripts/demo_jobs.py``), two teams compete with job
 The exit code is 0 only if all of it holds.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

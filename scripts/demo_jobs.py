@@ -4,8 +4,6 @@ One team fills it, and the other takes its guarantee back by preemption. That te
 although its agent, the scheduler and the leader are killed on the way.
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -6,8 +6,6 @@ when it is stable, and a table shows where its tasks are. What the journal recor
 revision by revision.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable

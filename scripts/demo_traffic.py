@@ -1,7 +1,5 @@
 """The third part of ``make demo``: a service behind HAProxy, under load, while the cluster changes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ are taken from this environment, where ``make setup`` has checked their hashes: 
 A package that was compiled here, such as plyvel, takes along the libraries that it was linked with.
 """
 
-from __future__ import annotations
-
 import compileall
 import hashlib
 import os

@@ -4,8 +4,6 @@ The navigation is read from ``docs/README.md``. Whatever a page links to outside
 under ``repository/``. A link to nothing is left for MkDocs to report.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -11,8 +11,6 @@ bytes.
 Run: ``python scripts/purity.py`` (``make check`` does). Prints each breach; exit code 1 if any.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The grammar of durations and sizes, in job files and on the command line. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ A skipped test proves nothing, and CI does not read the yellow lines. A node tha
 its test would hold a port or a data folder and break a later one.
 """
 
-from __future__ import annotations
-
 import gc
 import inspect
 import os

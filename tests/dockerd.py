@@ -1,7 +1,5 @@
 """A Docker engine of the tests' own (``synod.chaos.dockerd``); nothing of the machine's is touched."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import tempfile

@@ -4,8 +4,6 @@ It speaks as much of the distribution protocol as an engine asks for, on 127.0.0
 use plain HTTP. ``pulls`` counts how often a manifest's digest was asked for: once by each pull.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Follows an instance's backup and restore runs in the journal; cancels any that ends or is deleted there."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ restic saves whatever it has read when its input ends, and an agent that is kill
 guard: a shell that holds the input open, and kills restic if the agent goes without saying that all was sent.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

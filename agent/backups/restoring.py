@@ -3,8 +3,6 @@
 While a volume is written it is marked as partial, so it is not mounted, reported or pinned.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace

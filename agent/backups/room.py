@@ -1,7 +1,5 @@
 """Checks that a snapshot fits on the disk of the volume that it replaces."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

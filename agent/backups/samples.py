@@ -1,7 +1,5 @@
 """A few entries of a snapshot that show whether a volume can store the metadata of all."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from functools import partial

@@ -1,7 +1,5 @@
 """A backup: saves a volume or its dump, checks the repository, and removes expired snapshots."""
 
-from __future__ import annotations
-
 import os
 import random
 import time

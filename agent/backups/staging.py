@@ -6,8 +6,6 @@ inventory lists it, and its mark shows a restarted agent what is left to delete.
 is the machine's only copy, so it outlives a restore that fails.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Collection

@@ -3,8 +3,6 @@
 While the agent holds a volume's lock no task of it starts, and the lock ends with the run or with the agent.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import field, replace

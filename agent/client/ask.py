@@ -1,7 +1,5 @@
 """HTTP client for agents."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Runs a command in a local or remote container, attached to this terminal's input and output."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Opens a channel for bulk data (``agent.volumes.channel``)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Hides the lines of deleted log groups from readers: agents erase them only some time later."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

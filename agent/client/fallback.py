@@ -4,8 +4,6 @@ What the agent has collected comes from its store. The rest is collected as the 
 temporary store. So a line has the same place either way, and a reader can change over in mid-stream.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Produces the output of ``synod logs`` for a set of tasks, whether the CLI or the API queries the agents."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Finds the other agents of a cluster."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from cluster.codec import RecordInvalid

@@ -1,7 +1,5 @@
 """Reads a process's output from its agent's directory, byte for byte, whether the agent runs or not."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path

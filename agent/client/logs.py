@@ -1,7 +1,5 @@
 """Reads container logs from the agents that store them, on any machine."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Merges the logs of several containers in time order, reading them from their agents page by page."""
 
-from __future__ import annotations
-
 import heapq
 import math
 import time

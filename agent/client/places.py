@@ -1,7 +1,5 @@
 """Locates a task on this machine, for local clients that read its logs or run a command in it."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

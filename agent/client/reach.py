@@ -1,7 +1,5 @@
 """Connects to an agent on another machine over TLS, and verifies that it is the intended one."""
 
-from __future__ import annotations
-
 import ssl
 
 import trio

@@ -1,7 +1,5 @@
 """Client side of an exec session: a command in a container on another machine."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Connects a local or remote command to this process's standard streams: a terminal, or pipes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

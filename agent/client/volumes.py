@@ -1,7 +1,5 @@
 """Client of ``agent.volumes.serve``: inspects, copies and removes volumes on agents."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

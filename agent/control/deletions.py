@@ -1,7 +1,5 @@
 """Deletes the journal's records of tasks that stopped long ago, and of those that are handed back."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Container
 from dataclasses import field
 

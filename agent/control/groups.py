@@ -4,8 +4,6 @@ It has a tail of its own, from the first task that belongs to a group or subnet:
 Without the journal, or the agent, the last rules stay.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -5,8 +5,6 @@ in the container's directory: the next agent process runs one that was interrupt
 it has left, and does not repeat one that has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace

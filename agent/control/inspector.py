@@ -1,7 +1,5 @@
 """Inspects tasks on request: see ``agent.decide.inspections``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

@@ -15,8 +15,6 @@ All of them only ever add to what is known and set ``_changed``. None of them st
 because the journal is away: without it they wait, and what runs goes on running.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import replace

@@ -5,8 +5,6 @@ for each thing, and wakes the agent's decision when it is done. A machine that r
 Docker) is asked again; until it answers, a container counts as STARTING: something of it may run.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress

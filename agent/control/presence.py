@@ -5,8 +5,6 @@ What an operator decided (DRAINING) stays as it is through restarts of the agent
 deregistered instance does not come back.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress

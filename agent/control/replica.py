@@ -1,7 +1,5 @@
 """The agent's copy of its instance's records in the journal, kept up to date by a tail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from structlog.typing import FilteringBoundLogger

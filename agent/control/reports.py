@@ -1,7 +1,5 @@
 """Batches task status reports into one offer: the journal and its readers pay per commit, not per task."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 import trio

@@ -1,7 +1,5 @@
 """SIGTERM handling: an agent exit stops no task, whereas a machine shutdown stops all of them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import trio

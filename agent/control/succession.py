@@ -10,8 +10,6 @@ Where the id stays (``synod machine restore``), that word is in every later back
 have it. So there the agent moves only forwards: to a history with a later mark (``journal.model.witness``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

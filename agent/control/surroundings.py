@@ -4,8 +4,6 @@ One tail brings both, and only what the agent was told to serve: a node has a li
 thousands of agents. While the journal is away, what was heard last stays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

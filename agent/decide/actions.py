@@ -1,7 +1,5 @@
 """The actions that ``agent.decide.reconcile`` asks an agent to perform. PURE."""
 
-from __future__ import annotations
-
 from agent.decide.model import LocalTask
 from cluster.records import Task, TaskStatus
 from cluster.state import At

@@ -5,8 +5,6 @@ something may still run, and a port may be held by a program that is nobody's ta
 waits PENDING and says for what; whatever ends here wakes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
 

@@ -5,8 +5,6 @@ free is gone then, and files in volumes are never deleted. What a file holds is 
 the task is dead. That is enough for the journal, but never for the machine to take tasks.
 """
 
-from __future__ import annotations
-
 from agent.decide.disk import Gauge
 
 RATIONS = 2

@@ -5,8 +5,6 @@ the same set of networks. So a packet's or a query's source says which networks 
 them it is meant for, and the firewall needs a rule for each pair of blocks, not of containers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from ipaddress import IPv4Address, IPv4Network
 

@@ -4,8 +4,6 @@ A stop costs Docker's engine about as much as a start. In an update the stops of
 get requests, would slow down the starts of the new ones. So they wait for those, for a limited time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from agent.decide.model import ContainerState, Phase

@@ -1,7 +1,5 @@
 """Which of the paths that a job's container created or changed are its results. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import groupby

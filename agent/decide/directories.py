@@ -1,7 +1,5 @@
 """Adds the result of saving a job's directories to a stopped task's status report. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

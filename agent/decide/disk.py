@@ -19,8 +19,6 @@ A task is stopped only if that helps: it holds much, or it explains the recent l
 else has filled costs few tasks, or none.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping

@@ -13,8 +13,6 @@ Docker writes its rules when it starts and when it creates something, and never 
 Rules are lines as ``iptables -S`` writes them, and changes are scripts for ``iptables-restore --noflush``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import field

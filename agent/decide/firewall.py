@@ -5,8 +5,6 @@ cannot overrule firewalld's table, or that of ``/etc/nftables.conf``. The agent 
 follows the packets that tasks depend on through them, and reports the chains that drop any.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import field
 from ipaddress import IPv4Network

@@ -4,8 +4,6 @@ There the rules see every packet of the task, whichever bridge or machine it com
 machine's firewall does not reach them, and they end with the task.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Set
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Health checks as Docker counts them, for runtimes that have none of their own. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster.records import HealthCheck, HealthStatus

@@ -3,8 +3,6 @@
 They act before any NAT, so they hold whichever firewall backend Docker uses, for processes, and for IPv6.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network, collapse_addresses
 

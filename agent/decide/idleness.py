@@ -4,8 +4,6 @@ Each change is a write to the journal, so it is damped: a container is busy from
 but idle only after several passes in a row. One that keeps alternating stays busy, and writes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from agent.decide.model import ContainerState, LocalTask, Phase

@@ -4,8 +4,6 @@ It does only if it is asked to by name, or if its directory comes from a release
 default. ``--runtime process`` does not ask for it: that is also what a machine without Docker gets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cluster.containers.runtimes import PROCESS

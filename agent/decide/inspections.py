@@ -4,8 +4,6 @@ An engine that hangs or has died sends no events, just like one whose containers
 confirmed only by an inspection, and is reported as unseen while inspections fail.
 """
 
-from __future__ import annotations
-
 from dataclasses import field, replace
 
 from agent.decide.model import LocalTask

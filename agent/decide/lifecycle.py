@@ -10,8 +10,6 @@
 * An essential container that ended for good ends the task.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from agent.decide.model import LEFT, ContainerState, LocalTask, Phase

@@ -6,8 +6,6 @@ saves a checkpoint at SIGTERM exits with 0. So ends are compared with the time a
 (``agent.host.boots``). Likewise, whoever stops tasks in place of their agent first marks each container.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import field, replace
 

@@ -4,8 +4,6 @@ Swap is given only by ``maxSwap``. Otherwise a limit would not kill on a machine
 would fill that, and slow its neighbours down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The agent's data model of a task and its containers. PURE."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import field

@@ -14,8 +14,6 @@ segment size to the route's MTU, which may be below a container's: on Docker's o
 Finally, it serves the machine's host ports at its gateway, for balancers (``balancer.tunnels``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from ipaddress import collapse_addresses
 from typing import NamedTuple

@@ -8,8 +8,6 @@ of its own.
 What is to be done comes as commands of iproute2 and iptables, word by word.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import field

@@ -4,8 +4,6 @@ No counter of a process shows those. So after each loss of room, the places wher
 for new files. That is weaker evidence than a ``Gauge`` has, and it takes more of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field
 from typing import NamedTuple

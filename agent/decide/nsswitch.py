@@ -1,7 +1,5 @@
 """Makes glibc ask the servers of ``resolv.conf``, whatever the machine's ``nsswitch.conf`` prefers. PURE."""
 
-from __future__ import annotations
-
 import re
 
 _HOSTS = re.compile(r"^[ \t]*hosts[ \t]*:([^#\n]*)", re.MULTILINE)

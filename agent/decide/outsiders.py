@@ -1,7 +1,5 @@
 """Detects Docker containers not managed by Synod that write to a task's data. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

@@ -10,8 +10,6 @@ Nothing is written to the journal for a pair of machines. One that has no path g
 ready: most of their tasks may not need each other, and one new machine must not stop all others.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import replace

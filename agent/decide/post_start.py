@@ -4,8 +4,6 @@ Until they have succeeded it counts as starting, so its task is not reported as 
 depends on it starts. If one fails, or the container exits with 0 before they have run, it failed to start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -6,8 +6,6 @@ A port is public only if its definition names it: by ``hostPort``, by a host add
 The rules act before any NAT, so they hold for processes, for IPv6, and with any firewall backend of Docker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network, collapse_addresses, ip_network
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Finds the fields of a definition that a plain process would ignore, to its harm. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

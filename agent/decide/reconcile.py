@@ -39,8 +39,6 @@ The rules, in the order in which they are applied:
 20. While the agent's directory cannot be written, a task that has yet to start is reported as unseen too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from dataclasses import field, replace
 from typing import get_args

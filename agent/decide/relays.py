@@ -13,8 +13,6 @@ Nothing of this is stored. An agent opens only relays that are placed while it f
 never starts a task that the agent before it may have handed back.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping, Set
 

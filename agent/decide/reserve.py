@@ -1,7 +1,5 @@
 """Resources that a machine withholds from its tasks, and the order of OOM kills. PURE."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import NamedTuple
 

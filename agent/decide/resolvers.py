@@ -1,7 +1,5 @@
 """Chooses the DNS resolver to configure in a container. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from agent.decide.model import LocalTask

@@ -1,7 +1,5 @@
 """Selects the stopped tasks that an agent deletes before their retention period is over. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.records import LastStatus, Task, TaskStatus

@@ -4,8 +4,6 @@ Part of the packet may be unknown, and a rule may match on something that is not
 "may" match. It is not followed, but what it could accept is noted: so a verdict is certain, or says so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase

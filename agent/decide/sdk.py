@@ -3,8 +3,6 @@
 Each service has its own, so that calls to any other, such as S3, still go to AWS.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ The check is a classic BPF program on the machine's end of the task's link. Unli
 sees ARP, survives a reload of the firewall, and ends with the link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 

@@ -4,8 +4,6 @@ Docker and the supervisors date a start and an end by the machine's clock. When 
 by the journal's time (``journal.model.clocks``), and must neither compare the two nor report the machine's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Builds a task's status report: the least advanced of its containers' statuses, and stop reason. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Each agent registers its subnet; no two overlap, and all others have a route to 
 deregistered: tasks outlive their agent.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

@@ -5,8 +5,6 @@ come by the same tail as stops and reports, so an agent that has heard of a stop
 end, knows every hold that the task will ever have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ Behind each route is an ``unreachable`` one. While the device is gone nothing le
 agent process sees who was behind it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import field
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """The input of ``agent.decide.reconcile``: what an agent knows of the journal and of its machine. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Set
 from dataclasses import field
 

@@ -4,8 +4,6 @@ A volume is what its definition says, or its task is refused with the reason: da
 that nobody meant.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import replace

@@ -3,8 +3,6 @@
 All of this blocks. ``tick`` is called for each entry, and may raise to end the work.
 """
 
-from __future__ import annotations
-
 import os
 import tarfile
 import tempfile

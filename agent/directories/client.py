@@ -1,7 +1,5 @@
 """Downloads archives from an agent (``agent.directories.serve``)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from agent.client.bulk import Remote

@@ -3,8 +3,6 @@
 It goes by consistent reads only. While the journal is unreachable nothing is deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

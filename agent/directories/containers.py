@@ -1,7 +1,5 @@
 """Copies what a stopped container wrote in its working directory into its task's home, for ``written``."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import shutil

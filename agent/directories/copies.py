@@ -4,8 +4,6 @@ A task's end is reported when the other machine has synced its output, or none c
 store of their own, and give way to all else on their disk, so that they never cost a task its room.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Chooses the data to evict from a full store: that of the team that uses the most space. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from math import inf

@@ -1,7 +1,5 @@
 """Gets archives from this machine, the shared file system, or the agent that saved them."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Gives a task its own copy of its job's files, unless it can start in their real directory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

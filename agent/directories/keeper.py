@@ -4,8 +4,6 @@ Both may be cut short by the agent's death, and are then done again. A directory
 is complete, so one that exists is left alone: a container may be using it.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

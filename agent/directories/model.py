@@ -1,7 +1,5 @@
 """Rules for job archives: those a task needs, those it may read, and those that are obsolete. PURE."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from enum import StrEnum

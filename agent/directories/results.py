@@ -3,8 +3,6 @@
 A record of ``Kind.RESULTS`` stands for a step's outputs that one machine saved and passed to one other.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress

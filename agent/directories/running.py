@@ -4,8 +4,6 @@ A checkpoint counts only if nothing in it changed while it was packed. It is the
 would have left.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import tempfile

@@ -5,8 +5,6 @@ and then ``EXIT``: with 0, or with ``MISSING``. It ends early if the shared file
 caller tries again: the archive may still be there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

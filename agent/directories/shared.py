@@ -1,7 +1,5 @@
 """The store on the shared file system, where a call may never return."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads from the journal which archives a task needs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

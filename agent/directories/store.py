@@ -3,8 +3,6 @@
 Hard links take the place of an index: deleting needs no free byte, and a damaged file loses nothing else.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

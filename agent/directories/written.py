@@ -4,8 +4,6 @@ A script that writes its results beside itself expects them to stay. If it runs 
 in an empty directory or in a container, what is new there becomes its output. If that cannot be, it fails.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

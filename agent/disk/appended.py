@@ -4,8 +4,6 @@ A walk through a large volume takes longer than one ``dd`` takes to fill the dis
 a database closes each of its files soon, and the walk then sees what it has deleted in return.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Generator, Mapping
 from contextlib import suppress

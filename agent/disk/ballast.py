@@ -1,7 +1,5 @@
 """Ballast files, which occupy the space that ``agent.decide.ballast`` reserves. No content. Blocks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

@@ -4,8 +4,6 @@ Linux does not record who created a file. One counts as a task's if it was born 
 the task was seen to fill it. In any doubt, as on a file system without birth times, it stays.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

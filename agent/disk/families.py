@@ -5,8 +5,6 @@ Nothing else runs as a family's user, so the owner of a file tells whose it is, 
 family's tasks that was, so their files are measured, and given up, together.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

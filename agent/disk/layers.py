@@ -1,7 +1,5 @@
 """Locates a task's files in Docker's storage. Queries run in the background: a full disk may slow them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Container
 from pathlib import Path

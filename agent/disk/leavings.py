@@ -1,7 +1,5 @@
 """Finds the files that tasks have left outside their own directories, however quickly they were written."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -4,8 +4,6 @@ A task with millions of files must not hide one that fills the disk in seconds. 
 generator, which gets a slice of time in each round.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import time

@@ -1,7 +1,5 @@
 """Locates and classifies a task's files in the agent's directory."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Reads from ``/proc`` the files that processes have open for writing, and their bytes written. Blocks."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

@@ -1,7 +1,5 @@
 """Answers DNS queries from the cluster's service discovery records. PURE."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Iterable, Sequence

@@ -5,8 +5,6 @@ This protocol crosses releases, so it must not change: whoever connects gets one
 attached, and may then send ``SERVING`` or ``QUIT``.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@
 a restart: other agents and resolvers may share the machine and its gateways.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

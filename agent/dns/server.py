@@ -4,8 +4,6 @@ Whoever reaches it is told the cluster's names. Only this machine and its contai
 forwarded: it is no open resolver, wherever it listens.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence

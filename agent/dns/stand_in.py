@@ -8,8 +8,6 @@ at that moment waits in the kernel.
 It imports all that it needs at its start, because an upgrade may remove its installation.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The agent's side of ``stand_in``: takes over from the previous stand-in, and keeps its own up to date."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The stream of msgpack updates from an agent to its own stand-in. Both run the same release. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from ipaddress import IPv4Interface, IPv4Network, IPv6Interface, ip_interface
 from typing import Any

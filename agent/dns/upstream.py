@@ -1,7 +1,5 @@
 """Forwards queries for names outside the cluster to the machine's resolvers. Nothing is cached here."""
 
-from __future__ import annotations
-
 import math
 import secrets
 from collections.abc import Collection, Sequence

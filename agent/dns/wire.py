@@ -3,8 +3,6 @@
 Only a query's header, question and OPT record are read. What is forwarded goes on as it came.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Translates Docker Engine responses about containers and images into the agent's types."""
 
-from __future__ import annotations
-
 import datetime
 import re
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ Streams are pushed into a callback that must not raise, not pulled from a genera
 its reader leaves early would be closed by the garbage collector, which trio rightly warns about.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -4,8 +4,6 @@ Whoever attaches says so by a file in the container's directory. That may be the
 agent's machine.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import trio

@@ -1,7 +1,5 @@
 """Applies the machine's reserve (``agent.decide.reserve``) to a container's Docker Engine API settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from agent.decide.model import LocalTask

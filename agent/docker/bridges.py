@@ -11,8 +11,6 @@ networks are there, and are the ones that it was connected to.
 An internal network is another network of the engine's. Members that do not call it internal are in both.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Restrictions that a confined agent adds to ``cluster.containers.confinement`` at container creation."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

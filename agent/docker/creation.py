@@ -1,7 +1,5 @@
 """Creating a container at the engine, with its volumes, downloads, ports and GPUs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

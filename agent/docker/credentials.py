@@ -4,8 +4,6 @@
 lasts for 12 hours. ``DOCKER_CONFIG`` names its folder, by default ``~/.docker``.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

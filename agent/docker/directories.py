@@ -1,7 +1,5 @@
 """Mounts a job's directories into a container."""
 
-from __future__ import annotations
-
 from pathlib import Path, PurePosixPath
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Creates containers so that they behave alike at engines with different defaults."""
 
-from __future__ import annotations
-
 import re
 import resource
 from collections.abc import Iterable, Iterator, Mapping

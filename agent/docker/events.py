@@ -4,8 +4,6 @@ It tells of each start, end and change of health, so containers are not polled. 
 stream all that run are looked at.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Mapping
 from functools import partial

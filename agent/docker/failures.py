@@ -1,7 +1,5 @@
 """Classifies Docker Engine errors: a container's permanent failure, or an error that is retried."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ It has the same image, user, mounts, network, limits and security options, so th
 do. A local path is one of the image or of a volume: root in a container is not the machine's root.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

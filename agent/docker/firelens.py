@@ -4,8 +4,6 @@ The engine sends it to a socket in the agent's folder, where the router listens.
 made here, out of each container's log options. While the router is not up, no container is held up.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

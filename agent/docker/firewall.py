@@ -1,7 +1,5 @@
 """Maintains the firewall rules of Docker containers, as computed by ``agent.decide.engine_rules``."""
 
-from __future__ import annotations
-
 import errno
 import json
 import socket

@@ -5,8 +5,6 @@ say: the engine, told a number only, would give each container the first ones. A
 are its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ id. What was there before, what the operator has since tagged, and the parent of
 removed. Neither is an image that any container uses, a stopped one or somebody else's. No removal is forced.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections import Counter

@@ -1,7 +1,5 @@
 """Chooses a container's Docker log driver and log size limits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field
 from typing import Any

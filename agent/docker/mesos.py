@@ -1,7 +1,5 @@
 """Gives a container its Mesos sandbox, and ports that are known before it starts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -6,8 +6,6 @@ In the network mode awsvpc all containers of a task are in the network namespace
 pause's: names of hosts, DNS servers, kernel parameters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ It says what the engine cannot: the container's id before it was started (so tha
 vanished, and is not made again), which attempt is meant, why it was refused.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 from collections.abc import Callable, Mapping

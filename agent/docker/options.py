@@ -1,7 +1,5 @@
 """Translates a container's options (``cluster.records.container_options``) for the Docker Engine API."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import AsyncIterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 Functions raise ``DockerError``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from typing import Any
 

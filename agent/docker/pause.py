@@ -9,8 +9,6 @@ started again has it started again. Where the engine gave it its address, it als
 send there: the engine would give that address to the very next container.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import struct

@@ -1,7 +1,5 @@
 """Picks the host ports of a container where the engine cannot."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

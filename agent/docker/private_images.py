@@ -1,7 +1,5 @@
 """Remembers which cached images took a secret login to pull, so that no tenant runs another's."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

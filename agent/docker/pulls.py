@@ -1,7 +1,5 @@
 """Image pulls: the pull policy, and one shared pull for all containers that wait for an image."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -5,8 +5,6 @@ behind that. The container's own ``dnsServers`` are left to Docker's resolver: m
 at once, and believes the first that says "no such name".
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

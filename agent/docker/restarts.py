@@ -5,8 +5,6 @@ miss an exit code, and one before version 23 never takes up health checks again.
 when it last stopped, so an end that no agent saw counts as its doing if it has started again since.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

@@ -4,8 +4,6 @@ See ``agent.decide.blocks``. Containers have no aliases here, since the engine w
 on this machine alone. It passes their queries on to the agent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ have, and its ``notes``. ``starting``, ``pulls`` and ``creation`` bring it to li
 to look at it again.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace

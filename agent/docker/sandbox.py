@@ -1,7 +1,5 @@
 """Sandboxes in Docker: the container's configuration, and its guard (``agent.sandbox.container``)."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -3,8 +3,6 @@
 Unlike a copy into the container, this also works with a read-only root, and below a volume or a tmpfs.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import suppress

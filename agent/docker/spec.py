@@ -1,7 +1,5 @@
 """Translates a container definition into a Docker Engine API request."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

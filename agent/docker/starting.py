@@ -4,8 +4,6 @@ A container is created, then noted, then started: an agent that dies in between 
 goes on.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress

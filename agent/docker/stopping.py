@@ -1,7 +1,5 @@
 """Stopping and removing an agent's containers without the agent."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path

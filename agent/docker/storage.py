@@ -1,7 +1,5 @@
 """Locates the directory in which a Docker engine keeps images and containers' writable layers."""
 
-from __future__ import annotations
-
 import os
 import tomllib
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ An archive that is unpacked in a container replaces a directory with a file of t
 is never started, so this needs no image from a registry.
 """
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import AsyncGenerator
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """Limits concurrent container starts: the engine finishes sooner with a few at a time than all at once."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

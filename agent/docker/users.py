@@ -1,7 +1,5 @@
 """Finds out which of the machine's users a created container will run as."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The listener of one executor: ``POST /api/v1/executor``, and ``GET /state``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

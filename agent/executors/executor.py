@@ -1,7 +1,5 @@
 """One executor, from its start to its end: its listener, its limits, its messages and its deadlines."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The interface through which executors use their agent and its machine."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """The runtime of executors, and of the tasks inside them."""
 
-from __future__ import annotations
-
 import errno
 from functools import partial
 

@@ -5,8 +5,6 @@ task's state follows what is recorded, so a report never overtakes the update th
 agent brings about is an update like the executor's own, and whichever is accepted first is the only one.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """An executor's deadlines and resource limits, and the effect of its exit on its tasks. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any

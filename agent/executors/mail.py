@@ -1,7 +1,5 @@
 """Carries messages between an agent's executors and their frameworks, through the journal."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

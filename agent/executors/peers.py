@@ -4,8 +4,6 @@ The other end of the connection is looked up in the executor's network, and must
 processes. A check of the user would not do: tasks of different frameworks may share one.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The session with one executor: its tasks, its calls, and its event stream."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus

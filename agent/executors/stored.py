@@ -3,8 +3,6 @@
 The ledger is written at each change. So a large status is not in it, but in a file that is written once.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from agent.executors import wire

@@ -1,7 +1,5 @@
 """A task inside an executor: its ledger on disk, and its updates on their way into the journal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Messages between an executor and its agent: Mesos's v1 executor API, in JSON. PURE."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

@@ -4,8 +4,6 @@ A feature is one object: its attributes, routes, background work, and hooks (``a
 one keeps its machinery in a package below this one, which can be tested without an agent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Self
 

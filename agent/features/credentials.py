@@ -10,8 +10,6 @@ the network as it starts the container, and the listener follows.
 The same port takes the calls that are signed with these keys (``agent.serve.relay``).
 """
 
-from __future__ import annotations
-
 import datetime
 import hmac
 import socket

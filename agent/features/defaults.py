@@ -4,8 +4,6 @@ A new directory gets the safe value. One that has served a journal keeps what it
 their clients may depend on that; ``synod status`` names it until the operator chooses.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Gives jobs' tasks their inputs, and saves their checkpoints and outputs (``agent.directories``)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial

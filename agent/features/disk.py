@@ -1,7 +1,5 @@
 """Enforces tasks' disk claims, and keeps tasks from filling the disk (``agent.decide.disk``)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Allocates and releases the disk space a server's agent holds for the journal (``agent.decide.ballast``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 

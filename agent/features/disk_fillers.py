@@ -1,7 +1,5 @@
 """Identifies the task whose files put this machine out of service, before its retry is placed."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

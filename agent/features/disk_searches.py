@@ -1,7 +1,5 @@
 """Searches for new files when free space drops, and stops their creators (``agent.decide.new_files``)."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence

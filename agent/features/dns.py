@@ -1,7 +1,5 @@
 """Resolves the cluster's names for containers (``agent.dns``, whose server is loaded only if it is on)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace

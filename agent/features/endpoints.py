@@ -1,7 +1,5 @@
 """Features that only answer requests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

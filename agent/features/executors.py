@@ -1,7 +1,5 @@
 """Runs Mesos's executors (``agent.executors``, loaded with the first of them)."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Keeps the firewall rules of containers and host ports, and reports other programs' that cut tasks off."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator

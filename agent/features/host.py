@@ -4,8 +4,6 @@ Its registration, listeners, attributes and runtimes all depend on these. Tasks 
 simplest way to have every part follow a change is to build the agent again (``agent.main``).
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Keeps and passes on the images that `synod apply` builds (``agent.images``, loaded only with Docker)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Self

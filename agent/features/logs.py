@@ -1,7 +1,5 @@
 """Collects and serves what containers write (``agent.logs``)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Enforces the memory limits of processes on an agent that cannot create control groups."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Mapping

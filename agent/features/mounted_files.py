@@ -4,8 +4,6 @@ On the machine where the file was applied it mounts the real ones, as under Comp
 Under confinement it always does: whoever applies a project can claim any directory to be the real one.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import AsyncExitStack, suppress

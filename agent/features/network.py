@@ -1,7 +1,5 @@
 """A network for an agent's tasks: its firewall, and their security groups."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Gets what a service's next task needs before the old one stops (``schedulers.service.preparing``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace

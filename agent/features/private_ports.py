@@ -1,7 +1,5 @@
 """Closes tasks' dynamic host ports and own addresses to everybody outside the cluster."""
 
-from __future__ import annotations
-
 import socket
 from collections import defaultdict
 from collections.abc import Iterator

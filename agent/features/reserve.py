@@ -1,7 +1,5 @@
 """Keeps all tasks together within the memory that the agent offers, so that the rest is the system's."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Self
 

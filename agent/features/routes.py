@@ -3,8 +3,6 @@
 Who is there comes from the journal's tail. Without it the routes stay as they are.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keeps and serves bundles of files (``agent.store``)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Self

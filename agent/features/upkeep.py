@@ -1,7 +1,5 @@
 """Agent maintenance: the redo log, processes' mounts, Docker leftovers, and the journal's successor."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import trio

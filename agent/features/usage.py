@@ -1,7 +1,5 @@
 """Samples what tasks use, serves its history, and reports what the task of a job has used."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress

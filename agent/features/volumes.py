@@ -1,7 +1,5 @@
 """Provides, reports and serves pinned volumes (``agent.volumes``), and backs them up (``agent.backups``)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from contextlib import suppress
 from math import inf

@@ -1,7 +1,5 @@
 """Notices a disk that has died or hangs. An idle agent writes nothing, and would go on taking tasks."""
 
-from __future__ import annotations
-
 import trio
 
 from agent.features import Feature

@@ -1,7 +1,5 @@
 """POSIX access control lists, for permissions that one owner and one group cannot express."""
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

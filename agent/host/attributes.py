@@ -4,8 +4,6 @@ The machine itself is asked, and what cloud-init has left of what the cloud said
 metadata service is called. An operator's own attributes come before all of these.
 """
 
-from __future__ import annotations
-
 import json
 import platform
 from collections.abc import Iterable, Iterator, Mapping

@@ -10,8 +10,6 @@ They are empty, so they fit on a full disk; their time of modification is what c
 kernel's boot id without dashes, as systemd's ``%b`` has it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path

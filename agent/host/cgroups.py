@@ -11,8 +11,6 @@ create one: another user's is in its unit's group, if systemd can restart it so.
 Whoever may not make groups runs tasks all the same: ``find`` says why, and the agent says so once.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """Makes the health checks that no engine makes, each in its time. ``agent.decide.health`` counts them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable
 
 import trio

@@ -4,8 +4,6 @@ The directory is the agent's alone (0700) until a process of another user comes.
 through it (0711), and each entry is closed by itself.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

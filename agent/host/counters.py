@@ -1,7 +1,5 @@
 """Reads a container's CPU and memory counters from its control groups, or else from its processes."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from contextlib import suppress

@@ -21,8 +21,6 @@ Everything is JSON under ECS's names, for people who look. A lost folder means a
 container instance: nothing here is ever guessed.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json

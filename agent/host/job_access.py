@@ -5,8 +5,6 @@ of its container. So the runtime hands them over, just before the task's first s
 are opened to all users instead, and only the directory above them keeps others out.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

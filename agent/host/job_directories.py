@@ -5,8 +5,6 @@ any user, because only an image knows which user its container runs as. What is 
 modes: see ``job_access``.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import cache

@@ -4,8 +4,6 @@ Every user and container of the machine can reach the endpoint, and task ids sho
 URL also has a token, derived from a key that only the agent can read.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 from pathlib import Path

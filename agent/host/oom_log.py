@@ -4,8 +4,6 @@ Docker misses a kill that comes before its start has returned, or just before th
 the control group that counted it is gone, but the log names it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator

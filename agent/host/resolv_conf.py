@@ -1,7 +1,5 @@
 """The machine's ``resolv.conf``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 RESOLVER = Path("/etc/resolv.conf")

@@ -1,7 +1,5 @@
 """Keeps the agent's own copies of job data and of volumes out of the disk space reserved for the journal."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -8,8 +8,6 @@ No unit file may name the scope. If one does while it does not exist, and a unit
 question about it makes systemd 257 load and announce it without end, and start no other unit meanwhile.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -3,8 +3,6 @@
 ``size_of`` decides from what it is given to read; ``measure`` lets it read this machine.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@
 a damaged header for the archive's end. Only the standard library is used: Mesos's fetcher runs in any image.
 """
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import Iterator
 from math import inf

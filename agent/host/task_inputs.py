@@ -1,7 +1,5 @@
 """Gets what a task is given besides its definition: secrets, and environment files."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -3,8 +3,6 @@
 The variable names a short link. Programs put sockets there, and a socket's path has at most 107 bytes.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

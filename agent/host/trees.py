@@ -1,7 +1,5 @@
 """Walks, recognizes and deletes directories that tasks have written to."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

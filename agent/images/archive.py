@@ -6,8 +6,6 @@ configuration is written here too, from the fields that the name covers, so the 
 what we did not. Layers are checked here as well: an engine with containerd's store names an image first.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """Client of ``agent.images.serve``: downloads a built image from an agent, or uploads one."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Fetches the built images that tasks need from other agents."""
 
-from __future__ import annotations
-
 from dataclasses import field
 from functools import partial
 from weakref import WeakValueDictionary

@@ -4,8 +4,6 @@ The engine keeps an image. The store caches each service's last one, apart from 
 may deploy one must not get the layers of another by naming their digests.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial

@@ -3,8 +3,6 @@
 The request is an HTTP upgrade, as for volumes. Only built images are served, never the engine's others.
 """
 
-from __future__ import annotations
-
 import json
 from enum import StrEnum
 from functools import partial

@@ -1,7 +1,5 @@
 """The built images in this machine's engine."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections import defaultdict

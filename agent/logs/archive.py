@@ -5,8 +5,6 @@ An archived stream has a directory, ``<task>.<container>``, with its lines in co
 the keeper moves these streams into the store.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import shutil

@@ -4,8 +4,6 @@ The buffer (a supervisor's spool, the engine's log files) fills whether the agen
 into it is stored in the same write as the lines, so a restarted agent goes on exactly where it was.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Copies what a container wrote at the engine into ``stdout`` and ``stderr`` of its Mesos sandbox."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from weakref import WeakValueDictionary

@@ -4,8 +4,6 @@ Agents do the matching, so no line crosses the network for it. They remember not
 (``api.logs.counter``) sends the cursor, and commits the new one together with the counts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 

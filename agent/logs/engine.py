@@ -8,8 +8,6 @@ contains it; what follows it there is new. A pass costs in proportion to what is
 A line ends at about the time it came, in nanoseconds, so the page tokens of earlier agents stay valid.
 """
 
-from __future__ import annotations
-
 import datetime
 import errno
 import re

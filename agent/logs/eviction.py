@@ -4,8 +4,6 @@ Room is taken from whoever has most, so that one task that writes too much costs
 the largest group, and there from a stream that dominates it, or else from the oldest lines.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Hashable, Iterable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads a process's output from its log files and their timestamp files (``agent.supervision.output``)."""
 
-from __future__ import annotations
-
 import errno
 import os
 import time

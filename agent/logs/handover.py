@@ -10,8 +10,6 @@ A ``PUT`` gets 507 if the agent's options or its disk rule it out. ``GET /v1/str
 only for callers who may read them.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress

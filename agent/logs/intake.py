@@ -10,8 +10,6 @@ Metric filters use ``/v1/counts?instance=…``: ``GET …&since=…`` lists grou
 answers a ``CountRequest``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ A line is decoded once, and a condition takes time linear in it. Where one selec
 regular expression, it spends a ``Budget``.
 """
 
-from __future__ import annotations
-
 import json
 import operator
 import re

@@ -4,8 +4,6 @@ Containers with ``awslogs`` are collected all the time. Others at a Docker engin
 reads them, because only the store can page them. Other processes are read from their own files.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress

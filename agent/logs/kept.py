@@ -1,7 +1,5 @@
 """How an agent lists a stream. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any

@@ -4,8 +4,6 @@ A line's place is a number that grows along the output and never changes: whoeve
 on there, and sees each line once, however often files are put aside meanwhile.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ and metric filters, which counted them where they were written, never see them. 
 size, a log that does not fit is refused, and none is dropped.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ As in Docker's driver, a line in which the pattern is found begins an event, and
 that event until it is ``OPEN_MS`` old or too large.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

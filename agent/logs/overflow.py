@@ -4,8 +4,6 @@ The engine does not report that. It deletes a file only when all the others are 
 than those is whole. Each size here errs towards "full", so that no loss goes unreported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.syntax.docker_units import parse_bytes

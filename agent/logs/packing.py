@@ -1,7 +1,5 @@
 """Reads the end of a log into a parcel."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

@@ -4,8 +4,6 @@ A log of any length moves page by page. The receiver takes a page only if it beg
 answers with that end. So a sender may die, repeat itself, or run beside another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Lines keep their places and times, so readers' tokens and events' ids stay valid.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A term is a word, a ``"quoted phrase"`` or a ``%regular expression%``.
 A pattern in braces is a ``JsonPattern``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Prepends the agent's notice for a job's task to the log of its Docker container."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import suppress
 from functools import partial

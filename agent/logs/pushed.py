@@ -5,8 +5,6 @@ but writers choose their timestamps and readers expect that order. So the file `
 timestamps in each ``ZONE_BYTES`` of a part, and a read sorts only the zones that can reach its page.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import threading

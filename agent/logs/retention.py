@@ -1,7 +1,5 @@
 """Keeps the store within its limits: each group's retention, deleted groups, and the size limit."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """How much of its disk a log store may take, unless its operator has set a size."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

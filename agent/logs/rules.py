@@ -1,7 +1,5 @@
 """Reads from the journal how long the lines of log groups are kept."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

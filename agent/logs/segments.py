@@ -5,8 +5,6 @@ collector's state after that batch, so a crash keeps both or neither: no line is
 Its header says which places and times it covers, so a reader decompresses only the frames of its page.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ returns those of their logs that are small, whole. ``GET /v1/streams?group=…&p
 streams. It listens where the journal reaches this machine, unless told otherwise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus

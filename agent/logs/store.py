@@ -6,8 +6,6 @@ before it ended. Methods block, and may be called from any thread. Writers take 
 immutable ``Stream`` and needs no lock.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import threading

@@ -5,8 +5,6 @@ it starts as the agent's user, and becomes like the task before it reads a URI. 
 the task's user may not be able to read Python. For a container it runs in one (``agent.mesos.kit``).
 """
 
-from __future__ import annotations
-
 import base64
 import ctypes  # noqa: F401  (``isolation`` uses it)
 import encodings.ascii

@@ -11,8 +11,6 @@ They share three files in ``tasks/<task>/.mesos/fetch/``:
 Nothing records a finished fetch. A task that has not started gets a new sandbox, and is fetched again.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -5,8 +5,6 @@
 the arguments that are added to it. Mounting the machine's own directories would show a task much more of it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import py_compile

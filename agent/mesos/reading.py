@@ -4,8 +4,6 @@ Each name is opened below the one before, without following a link, and only wha
 file or a directory is opened for reading. So neither a link, a named pipe nor a device has any effect.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -5,8 +5,6 @@ sandbox's ``stdout`` and ``stderr`` are hard links to files beside it. Output is
 so nothing that the task does to its directory can send it elsewhere.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -4,8 +4,6 @@ Links are made whatever they point to, as virtual environments need, but no path
 Python's own filters resolve absolute paths, which a task's user may not search.
 """
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

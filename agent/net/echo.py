@@ -1,7 +1,5 @@
 """Reachability probes of other machines. Their kernels respond, so no agent of any version is needed."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Reads and changes the iptables rules that ``agent.decide.engine_rules`` is about."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

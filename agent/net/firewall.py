@@ -1,7 +1,5 @@
 """Reads the machine's nftables rules, for ``agent.decide.firewall``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from ipaddress import IPv4Network

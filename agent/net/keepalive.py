@@ -1,7 +1,5 @@
 """TCP keepalive for the long connections of sessions and volume copies."""
 
-from __future__ import annotations
-
 import socket
 
 import trio

@@ -1,7 +1,5 @@
 """Acts inside a task's network namespace."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ does not know of. A namespace lives as long as a process is in it, and its link 
 after a task. It has a name for a moment only, while it is made.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

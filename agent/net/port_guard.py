@@ -4,8 +4,6 @@ The table is replaced as a whole. So the guard notes its ports and peers in the 
 agent starts tasks before it has seen all running ones, or heard the journal.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterable, Mapping, Set

@@ -1,7 +1,5 @@
 """Host ports: detects those in use, and picks free ones."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """One HTTP, HTTPS or TCP health check. The caller gives the address; redirects are never followed."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -4,8 +4,6 @@ Whoever reloads a firewall or restarts a network manager removes rules and route
 whose they were: so they are polled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Keeps the nftables tables of ``agent.decide.host_ports`` and ``private_ports``. Everything here blocks."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from agent.decide.host_ports import table_script

@@ -4,8 +4,6 @@ The device is the kernel's, or else that of a ``wireguard-go`` process, which ou
 when its device is deleted. The private key is in the agent's directory and in the device, and nowhere else.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The machine's own links: those that have routes, and are not made for containers."""
 
-from __future__ import annotations
-
 import fcntl
 import re
 import socket

@@ -6,8 +6,6 @@ in volumes have the same owner in every revision and on every machine. ``users/<
 is a link that names the family which took the id first; a family whose hash collides takes the next free one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from contextlib import suppress

@@ -4,8 +4,6 @@ Programs note their newest checkpoint by its full path. A container has a mount 
 link to its task's home. The checkpoint itself is no link, because ``find`` and ``cp`` would not enter it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads what supervisors write: ``agent.supervisor`` says which file means what."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

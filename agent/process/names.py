@@ -1,7 +1,5 @@
 """DNS resolver configuration of a process. In its own network, the machine's loopback is unreachable."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The machine's files stay as they are: the process sees copies with one more line, in its mount namespace.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -4,8 +4,6 @@ When a file is replaced, the kernel detaches what other mount namespaces have mo
 NetworkManager replace ``/etc/resolv.conf`` whenever a lease is renewed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor

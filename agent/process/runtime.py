@@ -5,8 +5,6 @@ what), never in this object alone: ``inspect`` gives the same answer in the agen
 started it and in the one after.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

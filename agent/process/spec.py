@@ -4,8 +4,6 @@ A process lives on the machine itself, so of a definition it takes what a proces
 would be a broken promise is refused: no read-only root, no other user without being root.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

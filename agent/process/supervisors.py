@@ -1,7 +1,5 @@
 """Starts an agent's supervisors, and sends them requests (``agent.supervision.server``)."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -11,8 +11,6 @@ The task's variables come with the prefix ``VARIABLE`` and lose it only inside, 
 ``LD_PRELOAD`` must affect neither the guard nor ``bwrap``.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

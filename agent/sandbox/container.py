@@ -5,8 +5,6 @@ agents that it lives, and closes its standard output once it is attached. It alw
 that is gone without a verdict was killed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select

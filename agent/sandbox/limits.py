@@ -1,7 +1,5 @@
 """A guard's measurements of a sandbox, and its verdict: the file that records which limit was hit."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

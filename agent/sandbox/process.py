@@ -1,7 +1,5 @@
 """Wraps a process's command in its guard, and tries whether that works on this machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

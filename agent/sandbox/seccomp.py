@@ -5,8 +5,6 @@ log, the interfaces that most kernel exploits begin with, and socket families su
 a network namespace. It is a dozen comparisons, so it needs no libseccomp on the machine.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 

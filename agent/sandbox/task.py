@@ -1,7 +1,5 @@
 """Limits and user of a sandboxed task, common to both runtimes. PURE."""
 
-from __future__ import annotations
-
 import hashlib
 
 from agent.decide.model import LocalTask

@@ -1,7 +1,5 @@
 """Mesos's ``/files`` on the agent's port: serves task sandboxes to callers with permission to read logs."""
 
-from __future__ import annotations
-
 import codecs
 import errno
 import re

@@ -5,8 +5,6 @@
 nothing; it serves root and the agent's own user, and callers with a reader's certificate.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import time

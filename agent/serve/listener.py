@@ -1,7 +1,5 @@
 """The agent's listener for the cluster: serves exec sessions and features' routes to authorized callers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Metrics of an agent and its tasks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ So a task needs no route to the API, and no CA: ``AWS_CA_BUNDLE`` would replace 
 adds no permission. It marks each request, and the API serves those only by the signature of a task.
 """
 
-from __future__ import annotations
-
 import random
 import ssl
 from collections import Counter

@@ -1,7 +1,5 @@
 """Samples what an agent's tasks use, for its history (``cluster.measure.recorder``)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each container has an address in ``ECS_CONTAINER_METADATA_URI_V4``. It answers w
 are ``/task``, ``/stats`` and ``/task/stats``. Sidecars and SDKs ask for them. It tells, and changes nothing.
 """
 
-from __future__ import annotations
-
 import datetime
 import json
 import time

@@ -1,7 +1,5 @@
 """Exec for the process runtime: uses the container's groups, limits, user, environment and directory."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """An exec request, and the interface through which a session controls the running command."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager

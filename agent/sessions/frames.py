@@ -16,8 +16,6 @@ A frame is a byte for its kind, four for its length (big-endian), and its data:
 Neither end believes the other one: what is no frame, or too much, ends the session.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Runs the command of an exec session in a Docker container."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import time

@@ -1,7 +1,5 @@
 """The processes of a session: a command, and all its descendants that did not detach (``setsid``)."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 to ``frames``. Each session is in the audit: who, which task, the command, how it ended; never what was typed.
 """
 
-from __future__ import annotations
-
 import shlex
 import uuid
 from collections.abc import Callable

@@ -7,8 +7,6 @@
 A blob gets its name once it is checked and synced.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

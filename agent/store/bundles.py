@@ -4,8 +4,6 @@ A manifest is written before its blobs, so that they are not swept and a transfe
 coroutines do not block. Methods raise ``StoreError`` and ``OSError``.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

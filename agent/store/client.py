@@ -1,7 +1,5 @@
 """Client of an agent's store (``agent.store.serve``). Functions raise ``StoreError``."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import IO

@@ -9,8 +9,6 @@ Logs that a pool's machine has handed over are here too. Their rows name the tas
 machine can pass off a log as one of this machine's, or of another cluster's.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import weakref

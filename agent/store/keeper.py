@@ -4,8 +4,6 @@ It goes by consistent reads only: while the journal is unreachable nothing is de
 ``StoreError``, ``JournalError``, ``RecordInvalid`` and ``OSError``.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress

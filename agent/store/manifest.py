@@ -3,8 +3,6 @@
 Whoever sent it may be hostile. So each entry comes after its directory, and no link leads outside.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from enum import IntEnum

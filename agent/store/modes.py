@@ -3,8 +3,6 @@
 They are in the job's record, and so are no part of the manifest's digest.
 """
 
-from __future__ import annotations
-
 import base64
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """Requests to an agent's store, and their authorization. PURE."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import NamedTuple
 

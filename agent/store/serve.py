@@ -1,7 +1,5 @@
 """Serves this machine's bundles. The request is an HTTP upgrade, as for volumes."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import trio

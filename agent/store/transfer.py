@@ -7,8 +7,6 @@
 An empty frame ends each of the three. Functions raise ``StoreError``, ``VolumeError`` and ``OSError``.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Writes the notes by which an agent tells what stopped its tasks (``agent.host.boots``)."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

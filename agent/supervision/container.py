@@ -1,7 +1,5 @@
 """One container, from its start to its recorded end. Runs in a thread of its own, and blocks freely."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json

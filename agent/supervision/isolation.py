@@ -1,7 +1,5 @@
 """Applies a container's control groups, limits, user, network, mounts and variables to a process."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -7,8 +7,6 @@ costs milliseconds, and more with each thread. A container that needs only its e
 control groups waits in ``dash`` instead, which is spawned without copying anything (``vfork``).
 """
 
-from __future__ import annotations
-
 import ctypes  # noqa: F401  (``isolation`` uses it; a forked child must not import)
 import os
 import re

@@ -6,8 +6,6 @@ thread of the supervisor has tied the socket to the device ``lo``. That needs no
 This protects a careless server from the network. It does not hold a process that wants to get out.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Writes a container's output, and when it came, to files of bounded size."""
 
-from __future__ import annotations
-
 import os
 import time
 

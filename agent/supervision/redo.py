@@ -8,8 +8,6 @@ Each process has a directory of its own, ``redo/<owner>/``, which it keeps locke
 A line is a CRC-32 and a JSON object: contents by path below the agent's directory, null for a deleted file.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -5,8 +5,6 @@ response, then those that ``held`` names. The response is ``RUNS``, ``FULL``, or
 the container's folder says what became of it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -1,7 +1,5 @@
 """Writes files atomically, and distinguishes a process from a later one with the same pid."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 ``tarfile`` blocks, so it runs in a thread and reaches the stream through trio.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import posixpath

@@ -3,8 +3,6 @@
 Only the standard library is used: see ``agent.volumes.tree``.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -7,8 +7,6 @@ A Docker volume that the cluster has not claimed is neither taken for a process'
 ignored instead, until a container asks for it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Container, Set

@@ -4,8 +4,6 @@ The request is an HTTP upgrade with a record as its body. The rest goes in the f
 ``agent.sessions.frames``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

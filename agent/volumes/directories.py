@@ -1,7 +1,5 @@
 """Pinned volumes of the process runtime: ``volumes/NAME/data`` in the agent's directory, and an ``id``."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import uuid

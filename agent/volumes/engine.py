@@ -7,8 +7,6 @@ A volume's labels say which cluster it belongs to. Docker cannot label one that 
 claimed by an empty volume beside it: of two agents that create that, the first one's labels stay.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

@@ -4,8 +4,6 @@ The engine's own archive calls drop ACLs and most extended attributes. The conta
 registry and no path of the agent's machine: it is sent a copy of this Python (``agent.mesos.kit``).
 """
 
-from __future__ import annotations
-
 import io
 import json
 import socket

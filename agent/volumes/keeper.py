@@ -4,8 +4,6 @@ The inventory in the journal is the agent's memory: a volume is in it before a t
 that is listed and is not in the store has vanished, and is never created again by a task.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace

@@ -4,8 +4,6 @@ A volume's id is kept beside its data, because databases refuse a directory that
 still there when the disk is not, and must depend on that disk.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Set

@@ -5,8 +5,6 @@ The protocol is that of ``agent.volumes.channel``. All operations but
 it allows: a command that another one has overtaken cannot destroy anything.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from enum import StrEnum

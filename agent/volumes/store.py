@@ -1,7 +1,5 @@
 """The interface of the stores that hold the data of pinned volumes."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from collections.abc import Awaitable, Callable, Mapping, Set

@@ -4,8 +4,6 @@ Everything blocks, and raises ``OSError``, ``ValueError`` or ``tarfile.TarError`
 is used, because ``agent.volumes.helper`` runs ``main`` in a container.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

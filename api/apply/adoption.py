@@ -4,8 +4,6 @@ They have no ``project``. Each is named after its first container, and has one f
 depended on another or shared a volume with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Differences between the current and the desired configuration, by field path. PURE."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ number, so the next one goes further back. ``Project.earlier`` repeats the previ
 no other, and 1.1.0 takes a difference between the two for a new release.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from contextlib import suppress

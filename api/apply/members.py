@@ -1,7 +1,5 @@
 """Plans each member of a Compose project: its definition, its service, and whether that is deployed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The parameters of a member's service: those of the file, those that it inherits, and defaults."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Data types of a Compose project's apply: its options, its resulting plan, and its stages' shared draft."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field
 from typing import NamedTuple

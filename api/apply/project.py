@@ -4,8 +4,6 @@ So a command that is killed has changed everything or nothing, and of two at onc
 The service scheduler does what takes time: see ``cluster.status.lifecycle`` and ``cluster.storage.handover``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace

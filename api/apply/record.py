@@ -1,7 +1,5 @@
 """A project's new record, and the one offer that writes it together with its services."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from api.apply import history

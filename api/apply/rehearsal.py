@@ -3,8 +3,6 @@
 So a change of many services is one offer, and needs what each of its calls would need.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import fields, replace
 from typing import Any

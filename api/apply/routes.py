@@ -4,8 +4,6 @@ The offer marks them (``Service.outgoing``), and ``api.elbv2.outgoing`` lets the
 moved. So a command that is killed leaves the old tasks serving.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 

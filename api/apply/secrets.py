@@ -4,8 +4,6 @@ A definition refers to one version of a secret. So a new value is a new release,
 value again. A version stays while a deployment or a kept release refers to it.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import uuid

@@ -4,8 +4,6 @@ A task definition is registered anew where the latest revision differs from it i
 what the file says is changed: the number of tasks stays what somebody scaled it to, unless the file has one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

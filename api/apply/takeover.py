@@ -7,8 +7,6 @@ They cannot be adopted, since an engine cannot change a container's labels or ne
 way back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple

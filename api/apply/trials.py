@@ -4,8 +4,6 @@ The service scheduler cannot see to that (``schedulers.service.preparing``), bec
 service away and creates the new one. So a machine gets the new images and files before that offer is made.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Changes are not in it: the label of each commit begins with the user's name (``api.core.labelled``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -4,8 +4,6 @@ It is for clients that cannot sign. Unlike a signature it gives the secret away 
 and browsers repeat it unasked, so only the ports of ``api.core.ports`` take it.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import re

@@ -4,8 +4,6 @@ A request that is trusted for where it comes from, or for a client certificate, 
 about who wanted it: any page that the user opens can make the browser send one. A signature does prove it.
 """
 
-from __future__ import annotations
-
 import re
 
 from journal.http.messages import Request

@@ -1,7 +1,5 @@
 """Request authentication: signatures, access keys, the process's auth mode, and per-caller limits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Per-caller rate and concurrency limits, so that a runaway script cannot starve other callers. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 CALLERS_MAX = 10_000

@@ -1,7 +1,5 @@
 """Tells agents where this process listens, so that they can relay their tasks' calls to it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from ipaddress import ip_address
 

@@ -9,8 +9,6 @@ Each process remembers what it has seen. Changes are also entered in the journal
 the journal is full they cannot be entered, and only the process that saw a request refuses its copy.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections import OrderedDict

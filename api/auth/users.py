@@ -4,8 +4,6 @@ So a key that is removed ends at once. One that is not known here may be new: be
 journal is asked where it stands.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -10,8 +10,6 @@ It decides nothing: ``schedulers.scaling`` acts on these records, as on those of
 ==============  ===========================================================
 """
 
-from __future__ import annotations
-
 from api.autoscaling import actions, policies, rights, targets
 from api.aws import errors
 from api.aws.arns import Arns

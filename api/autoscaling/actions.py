@@ -1,7 +1,5 @@
 """Scheduled actions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from math import inf

@@ -1,7 +1,5 @@
 """Resolves the service of a request or those of a listing; all changes to their scaling go through here."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Protocol

@@ -4,8 +4,6 @@ So scaling a service needs UpdateService on it, and a listing shows the services
 A policy also needs the permission to read its metrics: its activities show their values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from api.auth.policy.builtin import Permissions

@@ -1,7 +1,5 @@
 """Scalable targets, their tags, and their scaling activities."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Converts target tracking configurations between API shapes and stored records. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any

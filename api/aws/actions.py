@@ -4,8 +4,6 @@ An Allow is not checked: a mistake there grants nothing, which its author notice
 stored already.
 """
 
-from __future__ import annotations
-
 import fnmatch
 from collections.abc import Iterator, Mapping
 from difflib import SequenceMatcher, get_close_matches

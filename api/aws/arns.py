@@ -4,8 +4,6 @@ No resource belongs to a region or an account: whoever asks signs for a region, 
 that region is what the answer's ARNs name. Each service has a class of its own for what it names.
 """
 
-from __future__ import annotations
-
 from journal.util.lazy import dataclass
 
 

@@ -4,8 +4,6 @@ Clients retry 5xx and throttling, so only what a repetition may cure is one of t
 protocols have names of their own for the errors that all share: ``named`` puts them in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any

@@ -3,8 +3,6 @@
 No model is loaded for them: anybody can send such a call, and botocore has hundreds.
 """
 
-from __future__ import annotations
-
 import re
 
 from api.aws.errors import shortened

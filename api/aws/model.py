@@ -3,8 +3,6 @@
 A shape is botocore's (``botocore.model``): ``type_name``, ``members``, ``metadata``, ``serialization``...
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Callable, Iterator, Mapping

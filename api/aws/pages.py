@@ -6,8 +6,6 @@ the time is listed exactly once, and no server remembers anything. The token als
 the listing that it belongs to, and is refused by any other.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

@@ -17,8 +17,6 @@ exemption covers all that is inside its parameter. A handler of several operatio
 of all. Names that an older botocore lacks do no harm: ``shapes.check`` refuses them first.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from types import FunctionType, ModuleType

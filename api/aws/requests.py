@@ -6,8 +6,6 @@ One address serves all. What tells a request apart is, in this order: ``smithy-p
 services share a version.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Collection, Mapping

@@ -4,8 +4,6 @@ A parameter is checked in full before a handler sees it, so handlers
 trust their parameters' types. An answer is made of the members of its shape and nothing else.
 """
 
-from __future__ import annotations
-
 import sys
 import unicodedata
 from collections.abc import Callable, Mapping

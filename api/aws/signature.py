@@ -5,8 +5,6 @@ clock and the secret are arguments. A signature covers the method, the path, the
 the body, and is good for some minutes. What it is for, a region and a service, is its scope.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

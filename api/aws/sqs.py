@@ -4,8 +4,6 @@ SQS spoke the query protocol until 2023, and older SDKs still do. Today's model 
 that the query protocol has for items of lists and maps, and for errors, are here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import deepcopy
 from typing import Any

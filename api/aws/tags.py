@@ -4,8 +4,6 @@ A service names the errors in ``Service.errors``: ``BAD_TAG``, ``DUPLICATE_TAG``
 ``INVALID``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, cast

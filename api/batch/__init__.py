@@ -10,8 +10,6 @@
 ===============  ==========================================================================
 """
 
-from __future__ import annotations
-
 from api.aws import errors
 from api.aws.parameters import handlers_in
 from api.batch import definitions, environments, jobs, policies, queues, rights, submit, tags

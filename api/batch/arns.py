@@ -1,7 +1,5 @@
 """ARNs of AWS Batch: ``KIND/NAME``. Wherever one is expected, the bare name is accepted too. PURE."""
 
-from __future__ import annotations
-
 import re
 
 from api.aws.arns import Arns

@@ -1,7 +1,5 @@
 """A job queue as a rule's target: a deferred SubmitJob, validated and authorized like an immediate one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Helpers shared by the AWS Batch handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

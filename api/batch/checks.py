@@ -1,7 +1,5 @@
 """Checks of parameters that all of Batch's operations share. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Chooses among the compute environments of a queue. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import ceil, inf
 

@@ -1,7 +1,5 @@
 """Translates Batch's container properties and overrides to those of ECS. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Job definitions. Each revision has a task definition, in a family of its own, that its jobs run."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

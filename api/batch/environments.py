@@ -5,8 +5,6 @@ quota that limits a team limits them, and no scheduler knows of environments. Th
 DeleteCluster, and the next job creates the cluster again.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any

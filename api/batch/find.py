@@ -1,7 +1,5 @@
 """Finds Batch's resources in the state. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Describes, lists, cancels and terminates jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from typing import Any

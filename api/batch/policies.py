@@ -3,8 +3,6 @@
 Weights, reservations and a memory of past use would be a second notion of fairness, so they are refused.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from api.aws import tags

@@ -4,8 +4,6 @@ Ended attempts are not in the state, and the state changes while they are read. 
 it needs of one state first, and is given the ended attempts afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Job queues. A queue only supplies settings for its jobs, such as their cluster and priority."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -4,8 +4,6 @@ A job is tasks. So submitting one needs RunTask with its role and secrets, seein
 and ending one needs StopTask. A job that the caller may not see does not exist for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 

@@ -3,8 +3,6 @@
 No job is ever SUBMITTED: the call that submits it returns when it is already waiting for its turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """SubmitJob: a Batch job becomes a ``Job`` of one step, and the scheduler does the rest."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from typing import NamedTuple

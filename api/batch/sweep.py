@@ -3,8 +3,6 @@
 Some tools register a definition for every job, so nothing of one may stay behind, not even its name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 

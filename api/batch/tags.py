@@ -1,7 +1,5 @@
 """Tags of jobs, job definitions, queues, compute environments and scheduling policies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ A team owns what is named after it. So where a member registers a name that it h
 definition is stored as ``TEAM--NAME``. Members go on calling it ``NAME``; its ARN has the whole name.
 """
 
-from __future__ import annotations
-
 from api.auth.policy.needs import Need
 from api.batch import find
 from api.batch.arns import DEFINITION, check_new_name, numbered

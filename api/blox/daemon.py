@@ -1,7 +1,5 @@
 """The daemon scheduler's calls. Each needs the ECS permissions for the environment's service."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace

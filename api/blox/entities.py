@@ -1,7 +1,5 @@
 """ECS's tasks and container instances in Blox's shapes, from an event's detail or a description. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

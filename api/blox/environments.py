@@ -3,8 +3,6 @@
 Both change in one offer. That an instance never has two of its tasks is the service scheduler's rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import NamedTuple

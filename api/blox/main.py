@@ -1,7 +1,5 @@
 """``synod blox`` as a program: an API process that serves Blox's two ports instead of AWS's services."""
 
-from __future__ import annotations
-
 from api.blox import daemon, state
 from api.blox.rest import dialect
 from api.main import Process

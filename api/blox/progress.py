@@ -1,7 +1,5 @@
 """Progress of an environment's newest deployment in Blox's terms, derived from its service's tasks. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster.records import RolloutState, Service, ServiceStatus

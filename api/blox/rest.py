@@ -1,7 +1,5 @@
 """REST helpers shared by Blox's two ports."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Sequence

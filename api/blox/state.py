@@ -1,7 +1,5 @@
 """The cluster-state service. A caller sees the tasks and instances that it may describe."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Collection, Iterator

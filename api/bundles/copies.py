@@ -1,7 +1,5 @@
 """Replicates a bundle between agents. Safe if several processes do so at once, or are killed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Restores the lost copies of bundles, and deletes the records of those that no task can need any more."""
 
-from __future__ import annotations
-
 import zlib
 from collections import deque
 from collections.abc import Iterable

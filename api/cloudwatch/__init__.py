@@ -9,8 +9,6 @@
 * ``health_alarms`` raises the built-in alarms.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from api.aws import errors

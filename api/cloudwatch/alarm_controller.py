@@ -5,8 +5,6 @@ change of state is written, conditional on the alarm and its state, so any numbe
 the one evaluation that a baking deployment waits for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial

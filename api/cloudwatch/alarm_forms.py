@@ -1,7 +1,5 @@
 """Converts alarms between API shapes and stored records. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """DescribeAlarmHistory reads the journal on demand; ``cluster.alarms.alarms`` writes the history."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from math import inf

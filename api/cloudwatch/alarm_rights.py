@@ -4,8 +4,6 @@ An alarm shows its metrics' values, and its actions change a service's count. So
 permission to read those metrics, and to update that service. So does making its actions run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

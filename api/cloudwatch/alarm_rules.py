@@ -7,8 +7,6 @@ A reading that a machine did not answer for may lack points, or have them too lo
 ALARM even so, it decides nothing: the state stays, and in the end becomes INSUFFICIENT_DATA.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The calls on alarms."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Keeps composite alarms in the state that their rules call for. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.alarms import alarms, composites

@@ -1,7 +1,5 @@
 """Converts metrics and queries between API shapes and stored records. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

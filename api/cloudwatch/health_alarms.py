@@ -1,7 +1,5 @@
 """Raises a built-in alarm for each problem that lasts (``cluster.status.problems``), and clears it after."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress

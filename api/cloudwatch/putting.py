@@ -1,7 +1,5 @@
 """PutMetricData. A call is checked in full before any of it is stored."""
 
-from __future__ import annotations
-
 from api.auth.limits import Shares
 from api.aws.arns import Arns
 from api.aws.errors import THROTTLED, ApiError, invalid

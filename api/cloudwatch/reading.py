@@ -1,7 +1,5 @@
 """ListMetrics, GetMetricStatistics and GetMetricData."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import partial

@@ -5,8 +5,6 @@ namespace, ``arn:aws:cloudwatch:…:namespace/NAME``. So a team reaches only its
 scaling.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

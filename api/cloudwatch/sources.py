@@ -1,7 +1,5 @@
 """This process's metrics reader, and its sampler of SQS queue depths from its existing replica."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING
 

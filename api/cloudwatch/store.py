@@ -4,8 +4,6 @@ Every write is conditional on the buckets that it adds to, so any number of proc
 the calls to a namespace that arrive during a write share the next: many tasks on one metric do not conflict.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence

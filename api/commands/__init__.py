@@ -13,8 +13,6 @@ A part's ``progress`` is a line for whoever waits (``waiting``).
 Modules are imported on first use, so that a command loads only what it needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Diagnosis for a service whose new tasks keep failing: their last log lines, and a suggested command."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import aclosing, suppress
 

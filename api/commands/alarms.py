@@ -1,7 +1,5 @@
 """The operation of ``synod alarm``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import trio

@@ -1,7 +1,5 @@
 """Marathon's app and group files, for ``synod apply``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The operations of ``synod service autoscale``, with the permissions of Application Auto Scaling."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Annotated, Any

@@ -3,8 +3,6 @@
 A repository can name any path of a machine, so changing anything here is an administrator's permission.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The operation of ``synod lb acme``: which CA issues certificates, and what became of their orders."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Annotated, Any
 

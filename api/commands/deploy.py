@@ -4,8 +4,6 @@ They are made of ECS's own calls, which check permissions and tenants' limits. W
 refused before the first of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Deregisters an instance, however many calls it takes to move its logs."""
 
-from __future__ import annotations
-
 from api.aws.errors import ApiError
 from api.commands.session import Session
 from cluster.storage.log_homes import STILL_MOVING

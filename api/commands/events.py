@@ -1,7 +1,5 @@
 """The operation of ``synod events``. Unlike ``api.stream.route`` it can start at a time."""
 
-from __future__ import annotations
-
 import trio
 
 from api.commands import repeated

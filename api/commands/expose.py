@@ -9,8 +9,6 @@ One from ACME is for one host, so it takes only that no other team has this host
 serving it at these ports by a route without a host.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterable, Iterator, Set

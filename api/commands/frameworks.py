@@ -1,7 +1,5 @@
 """The operations of ``synod framework``. A caller may do to a framework what it may do to all its tasks."""
 
-from __future__ import annotations
-
 from api.auth.policy.charging import on_work
 from api.commands.session import Failed, Json, Session
 from cluster.kinds import Kind

@@ -4,8 +4,6 @@ They are checked before the project changes, and made after it: an interrupted a
 Their rules have the project's tag, so those of ``synod expose`` are left alone. No task is replaced for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 

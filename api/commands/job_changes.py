@@ -1,7 +1,5 @@
 """The operations that change a job after its submission."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Gets a job's or a project's files into the agents' store, before it is submitted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Annotated
 

@@ -3,8 +3,6 @@
 That is a reason to warn, and none to refuse: machines may join, and a maximum may be raised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from cluster.fit.feasible import Judge, Need

@@ -1,7 +1,5 @@
 """Logs of a job's attempts. An attempt names its instance, so its log outlives the task's record."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """Finds the job, steps and tasks that a command names, among those that its caller may see."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from api.auth.policy.charging import on_work

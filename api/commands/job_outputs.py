@@ -1,7 +1,5 @@
 """Streams the files that a job's tasks left in ``SYNOD_OUTPUT`` from agents to ``synod job fetch``."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import field

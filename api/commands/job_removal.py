@@ -4,8 +4,6 @@ After the first offer the job cannot be retried, and a scheduler finishes what a
 Agents delete a job's outputs, checkpoints and logs once its records are gone.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import trio

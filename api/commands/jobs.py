@@ -1,7 +1,5 @@
 """The operations of ``synod job``. Policies see a job as the tasks that it runs."""
 
-from __future__ import annotations
-
 import random
 import re
 import shlex

@@ -1,7 +1,5 @@
 """``synod metric rm``. CloudWatch cannot delete a metric; here their number is limited."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from api.cloudwatch.store import delete

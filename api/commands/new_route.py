@@ -3,8 +3,6 @@
 It comes first, so that the service's first deployment is behind the balancers already.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 

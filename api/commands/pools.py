@@ -1,7 +1,5 @@
 """The operations of ``synod pool``. They are for operators: a pool's reasons name every team's work."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Compose projects: the operations of ``synod apply`` and ``synod project``."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The operations of ``synod queue`` and ``unqueue``. Policies treat queued work as its future tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 

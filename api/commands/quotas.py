@@ -1,7 +1,5 @@
 """The operations of ``synod quota``. Amounts are named as people write them: ``cpu``, ``tasks``, ``GPU``."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

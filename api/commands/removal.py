@@ -1,7 +1,5 @@
 """The operation of ``synod service rm``."""
 
-from __future__ import annotations
-
 import itertools
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The operations of ``synod volume snapshots`` and ``restore``."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ object a line: any number of ``{"part": …}``, ``{"note": …}`` and ``{}`` (a 
 or an error. An operation is cancelled when its caller disconnects or loses its permissions.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping

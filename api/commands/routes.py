@@ -1,7 +1,5 @@
 """The operation of ``synod lb list``: where requests go, and the balancers that serve them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """``synod run --wait-for-capacity``: a command as a job of one step, reported in terms of its tasks."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace

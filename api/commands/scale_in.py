@@ -1,7 +1,5 @@
 """``synod stop --scale-in``: stops chosen tasks of a service, and lowers its count in the same commit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from api.commands.session import Misused, Rejected, Session

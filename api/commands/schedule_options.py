@@ -1,7 +1,5 @@
 """The options of ``synod cron add`` as a stored schedule has them, and what an update does to them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Its schedules belong to a cluster, and EventBridge Scheduler does not list them.
 ``schedule/default/CLUSTER/NAME``, which is a team's like everything named ``CLUSTER/…``.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Secrets Manager cannot carry them: it chooses an ARN's suffix itself, and has no "create or update".
 """
 
-from __future__ import annotations
-
 import base64
 import random
 import uuid

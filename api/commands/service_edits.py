@@ -3,8 +3,6 @@
 Both work on RegisterTaskDefinition's parameters: ``create`` changes an empty definition.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterable, Mapping

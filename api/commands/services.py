@@ -1,7 +1,5 @@
 """The operations of ``synod service``. Changes are ECS's own; these add health, history and waiting."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The session passed to each command operation, and the lookup and invocation of operations by name."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import time

@@ -6,8 +6,6 @@ fit into one offer, otherwise after them. Definitions that nothing refers to are
 (``api.ecs.deleted``), so a submission that is interrupted leaves nothing behind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The operations of ``synod ps``, ``run`` and ``stop``."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Sized

@@ -3,8 +3,6 @@
 A template is checked as a submission is, when it is stored. Policies see it as the tasks of its team.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from api.commands.job_lookup import SEE, TOUCH

@@ -1,7 +1,5 @@
 """The operation of ``synod top``."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from dataclasses import asdict
 from functools import cache

@@ -1,7 +1,5 @@
 """Has machines prepare for a project before it is applied (``api.apply.trials``)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from api.apply.trials import Trial

@@ -1,7 +1,5 @@
 """The operations of ``synod unenforced``: which protections requests may ask for in vain."""
 
-from __future__ import annotations
-
 from api.auth.policy.needs import Need
 from api.commands.session import Json, Misused, Session
 from cluster.kinds import Kind

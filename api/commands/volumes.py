@@ -1,7 +1,5 @@
 """The operation of ``synod volume list``."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 from api.commands.backups import LIST, backup_rows

@@ -1,7 +1,5 @@
 """Waiting in an operation: it streams ``progress`` messages, which commands print on standard error."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio

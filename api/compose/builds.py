@@ -1,7 +1,5 @@
 """Turns a model's ``build:`` keys into `docker build` requests, and substitutes the built images. PURE."""
 
-from __future__ import annotations
-
 import graphlib
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """From Compose files to a project: ``load``, then ``translate``. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

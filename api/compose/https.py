@@ -1,7 +1,5 @@
 """The label by which a Compose service asks for what ``synod expose --https`` gives. PURE."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

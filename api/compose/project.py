@@ -1,7 +1,5 @@
 """The specification of a Compose project: the output of ``translate`` and input of ApplyProject. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field
 from typing import Any

@@ -1,7 +1,5 @@
 """A service's addresses: load balancer listeners, or else the ports that its tasks publish."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import islice

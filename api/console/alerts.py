@@ -1,7 +1,5 @@
 """The problems that every page shows (``cluster.status.problems``)."""
 
-from __future__ import annotations
-
 import math
 
 import trio

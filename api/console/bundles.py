@@ -4,8 +4,6 @@ The request is one of ``agent.store.request``, which this process makes under it
 checks the files against their digest and the team's quota; nothing is stored here.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ As for the console's terminal, this process checks the user's rights and asks th
 identity. Both routes take ``cluster``, ``id`` (the start of a task's) and ``container``.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterator, Sequence

@@ -4,8 +4,6 @@
 moment of the past; with ``wait=1`` the answer comes with the next commit. It is a head, rows, and an end.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import suppress

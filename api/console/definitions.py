@@ -1,7 +1,5 @@
 """Task definitions, for users with the ECS permission to describe them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from api.auth.policy.charging import shown_families

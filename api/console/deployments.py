@@ -1,7 +1,5 @@
 """A service's deployments: those in its record, and earlier ones from the journal's history."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 from api.console import wire

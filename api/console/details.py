@@ -1,7 +1,5 @@
 """Page data beyond the rows. With ``at``, each responds as of that revision, under current permissions."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from contextlib import suppress

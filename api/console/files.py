@@ -1,7 +1,5 @@
 """The console's static files. They contain no cluster data, so they are served without authentication."""
 
-from __future__ import annotations
-
 import hashlib
 from functools import cache
 from http import HTTPStatus

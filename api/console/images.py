@@ -5,8 +5,6 @@ keep the image, in order. POST is a request of ``agent.images.serve``, which thi
 identity. The agent checks the image against its name; nothing is stored here.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from functools import partial

@@ -1,7 +1,5 @@
 """Task logs, which only agents have."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus

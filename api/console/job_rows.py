@@ -1,7 +1,5 @@
 """Jobs, steps and attempts as commands and the console show them. No row grows with a step's count. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import islice

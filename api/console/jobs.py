@@ -1,7 +1,5 @@
 """Data for the job and team pages beyond the rows: a job's graph and attempts, and teams' shares."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from itertools import islice

@@ -1,7 +1,5 @@
 """The journal's pages: the current status of its nodes, and its commits up to any revision."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import trio

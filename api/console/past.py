@@ -4,8 +4,6 @@ A process keeps at most one state beside the live one, however many people trave
 one, moved by reading only the keys that were written in between, and dropped when nobody looks any more.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -3,8 +3,6 @@
 UpdateService has no parameter for digests, so this is a route of its own, with that call's permissions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from api.auth.policy.needs import Need

@@ -1,7 +1,5 @@
 """The console's paths. Those under ``DATA`` are for its own pages, and change with them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

@@ -4,8 +4,6 @@ Whoever has the rows of one revision, and replaces those that ``touched`` names 
 it and another, has the rows of the other. That holds in both directions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ The terminal is emulated here and not in the browser: so no escape sequence reac
 third-party script and no inline styles.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from itertools import groupby

@@ -4,8 +4,6 @@ A definition only refers to its ``secrets``. People also write passwords into va
 is often shared: those are masked, after the comparison, so that a change still shows.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ The browser opens one, asks for its screen again and again, and posts what is ty
 authorized anew, and a command whose screen nobody asks for is ended.
 """
 
-from __future__ import annotations
-
 import secrets
 import shlex
 from collections import Counter

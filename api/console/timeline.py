@@ -4,8 +4,6 @@ Times are those of the leaders' clocks, in milliseconds. Where a clock was set b
 revisions, and one of them is found.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 import trio

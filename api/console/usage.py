@@ -3,8 +3,6 @@
 Both routes take ``span``, in seconds, and ``until``, which is the present if absent.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """A user's view of a cluster: only the resources that the API would describe to that user. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 

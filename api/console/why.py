@@ -1,7 +1,5 @@
 """Explains why tasks are not running and suggests fixes, using the schedulers' own logic. PURE."""
 
-from __future__ import annotations
-
 import random
 
 from api.console.rows import Json

@@ -1,7 +1,5 @@
 """Parameter parsing and JSON responses of the console's routes. ``static/types.d.ts`` has the shapes."""
 
-from __future__ import annotations
-
 import json
 import zlib
 from collections import Counter

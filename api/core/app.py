@@ -6,8 +6,6 @@ allows it. Everything that can be wrong with a request ends as an error in the f
 client reads, with a request id, and never ends the process.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections import deque

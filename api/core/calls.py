@@ -5,8 +5,6 @@ A handler is ``async (Call) -> answer``. It looks at ``call.state``; to change s
 a newer state, where somebody else was faster; so it must have no effect of its own.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import field

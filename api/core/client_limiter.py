@@ -1,7 +1,5 @@
 """Queues one client's requests, for clients that send many at once and never retry one."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from weakref import WeakValueDictionary

@@ -1,7 +1,5 @@
 """Schedules and rules that run a definition's newest revision unconfined: its author decides what runs."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from api.auth.policy.charging import denied

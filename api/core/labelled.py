@@ -1,7 +1,5 @@
 """A journal wrapper that prefixes each offer's label with one user's name, so that tails show the user."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cluster.offers.common import label_of

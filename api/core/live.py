@@ -8,8 +8,6 @@
   its cost does not grow with the number of readers. The answer itself comes from memory.
 """
 
-from __future__ import annotations
-
 import trio
 
 from api.aws.errors import server

@@ -4,8 +4,6 @@ It also takes an access key as Basic authentication (``api.auth.basic``).
 A ``Dialect`` lists the calls and says how errors look. ``api.main.Process.serve_ports`` listens for it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import nullcontext

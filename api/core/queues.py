@@ -1,7 +1,5 @@
 """This process's copy of the message queues: their settings and envelopes, never a body."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import field, replace

@@ -7,8 +7,6 @@ third each, and so on. So there is always room for a team that holds little, and
 What belongs to no team is the operator's, and is bound by the limit alone.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple

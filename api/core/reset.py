@@ -5,8 +5,6 @@ An agent that runs will not register again by itself: this is for clusters witho
 between runs that start new ones.
 """
 
-from __future__ import annotations
-
 from api.core.calls import Api
 from cluster.kinds import Kind, reset_prefixes
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX

@@ -4,8 +4,6 @@ A route is behind the same gate as a call: the caller is identified and rate lim
 audited. The handler says what it needs with ``visit.require``, or filters what it shows with ``visit.may``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import field, replace

@@ -1,7 +1,5 @@
 """Every setting of an API process, documented, and checked in one place."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import fields
 

@@ -1,7 +1,5 @@
 """Refuses the protections that Synod cannot give, unless an operator has accepted them. PURE."""
 
-from __future__ import annotations
-
 from api.aws.errors import invalid
 from cluster.kinds import Kind
 from cluster.records.protections import Protection

@@ -4,8 +4,6 @@
 read through ``listings`` and write through ``changes``; ``users`` says what cannot be deleted yet.
 """
 
-from __future__ import annotations
-
 from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in

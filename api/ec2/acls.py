@@ -4,8 +4,6 @@ Terraform adopts that ACL by deleting all its rules, and then creates its own. S
 deletions. Traffic still passes, and a direction without a rule for IPv4 is described with one.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from itertools import count

@@ -4,8 +4,6 @@ Each change is conditional on all of the network's records, which seldom change.
 take a name or a block twice, exceed a limit, or delete what the other refers to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
 from typing import Any, NamedTuple

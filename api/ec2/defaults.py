@@ -1,7 +1,5 @@
 """The zones, and the default VPC's resources, as they follow from the registered agents. PURE."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from functools import cached_property, lru_cache

@@ -1,7 +1,5 @@
 """Parameters common to EC2's listings: ``Filters`` and ``DryRun``."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 

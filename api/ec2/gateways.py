@@ -1,7 +1,5 @@
 """Internet gateways. They are only names: every task has outbound access through its machine."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any

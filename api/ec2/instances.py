@@ -1,7 +1,5 @@
 """``DescribeInstances``: tools that discover tasks ask it where machines are."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

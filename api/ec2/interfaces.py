@@ -3,8 +3,6 @@
 An interface whose task the caller may not describe does not exist for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any

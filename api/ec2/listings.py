@@ -1,7 +1,5 @@
 """Shared implementation of EC2's listings: by id, by filter and by page."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache
 from typing import Any

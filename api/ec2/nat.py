@@ -3,8 +3,6 @@
 An elastic IP shows no address. One that was made up would end in somebody's allowlist, and match nothing.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

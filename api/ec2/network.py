@@ -1,7 +1,5 @@
 """The network's resources as one call sees them, with or without records. Lookups raise ``ApiError``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Rules in the two forms that EC2 has for them: ``IpPermissions``, and ``SecurityGroupRule``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Network, IPv6Network

@@ -1,7 +1,5 @@
 """Permissions for each EC2 operation. Ids are random, so a resource's team is in its record, not its name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Route tables. They hold only the two routes that every task has: the local one and the outbound one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The rules of security groups. A call changes all the rules that it names, or none."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import islice

@@ -1,7 +1,5 @@
 """Subnets: a default one for each zone, and those that were created."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Network

@@ -1,7 +1,5 @@
 """Tags of the network's resources and of rules."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

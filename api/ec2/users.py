@@ -1,7 +1,5 @@
 """Finds the dependencies that block the deletion of a security group or a subnet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """VPCs: scopes for subnets and security groups."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from functools import partial

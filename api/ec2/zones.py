@@ -1,7 +1,5 @@
 """Zones and the region. A zone's id is its name."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

@@ -8,8 +8,6 @@ Those are private (``.importlinter`` enforces that, and lists the exceptions). T
   ``strategies``: checks of parameters that other services and commands take too.
 """
 
-from __future__ import annotations
-
 from api.aws.parameters import handlers_in
 from api.core.calls import Background, Service
 from api.ecs import (

@@ -1,7 +1,5 @@
 """Account settings: only stored and shown. ARNs are always long, and policies never evaluate tags."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

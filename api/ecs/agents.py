@@ -4,8 +4,6 @@ For agents of other people's, written against the API: an instance that was regi
 of Synod's is reported on by that agent alone, in the journal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs CreateService and UpdateService, with their usual checks, plus changes that have no parameter."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial

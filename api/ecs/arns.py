@@ -12,8 +12,6 @@ task definition         ``task-definition/FAMILY:REVISION``     ``task-definitio
 ======================  ======================================  ===============================
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """ECS as a rule's or schedule's target: a deferred RunTask, checked and authorized like an immediate one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any

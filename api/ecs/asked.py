@@ -5,8 +5,6 @@ where nothing was sent, and nothing where something empty was. ``difference`` fi
 registered, and is kept beside the record; ``as_asked`` puts it into what is shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Custom attributes of container instances. Attributes that an agent registered are not changed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Validates a service's ``loadBalancers`` against the existing target groups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Makes UpdateService run the pre-release command: a Compose file's, or one that has yet to succeed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from api.ecs.errors import invalid

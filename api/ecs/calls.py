@@ -1,7 +1,5 @@
 """The ``Call`` and ``Handler`` types of ``api.core.calls``, specialized for ECS's ARNs."""
 
-from __future__ import annotations
-
 from api.core import calls
 from api.ecs.arns import EcsArns
 

@@ -1,7 +1,5 @@
 """Clusters: create, change, describe, list, delete."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Task definitions: register, describe, list, deregister, delete."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

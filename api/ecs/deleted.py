@@ -4,8 +4,6 @@ Nothing is erased while something refers to it, so they go in this order: tasks,
 instances and definitions, then the cluster. Every offer is conditional on the record that it erases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ They are those of the service's record, and the last few before them (``cluster.
 A deployment and the revision that it brings share a number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

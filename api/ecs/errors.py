@@ -1,7 +1,5 @@
 """Errors of ECS calls. PURE."""
 
-from __future__ import annotations
-
 from api.aws import errors
 from api.aws.errors import ApiError
 

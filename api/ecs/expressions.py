@@ -1,7 +1,5 @@
 """The cluster query language, as the API takes it: in ``filter`` and in placement constraints."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds what a call names: its cluster, instances, tasks, a task definition. Raises ECS's errors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Container instances: register, describe, list by expression, drain, deregister."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping

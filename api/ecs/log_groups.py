@@ -4,8 +4,6 @@ A task belongs to the team of its cluster, whoever placed it: that team controls
 the API refuses to start such a task, and never shows a group's readers what another team's agents hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from fnmatch import fnmatchcase
 

@@ -1,7 +1,5 @@
 """Validates and authorizes a service's ``serviceRegistries`` and ``serviceConnectConfiguration``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from api.auth.policy.needs import Need

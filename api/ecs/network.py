@@ -4,8 +4,6 @@ FARGATE is served by the cluster's own machines. What asks for it is checked as 
 that is taken here is taken there.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Any

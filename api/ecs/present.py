@@ -3,8 +3,6 @@
 ``api.aws.shapes.answer`` then leaves out what is None, and what the shape does not have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """Services as ECS shows them: with their deployments, counts and events."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

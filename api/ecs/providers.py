@@ -1,7 +1,5 @@
 """Capacity providers: create, change, describe, delete. Each is a pool of machines (``cluster.pools``)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

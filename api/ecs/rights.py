@@ -5,8 +5,6 @@ by its name where it has one, and ``ecs:cluster`` is known wherever a call is ab
 There is no execution role: whoever starts a task needs the right to read its secrets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps

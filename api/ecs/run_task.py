@@ -8,8 +8,6 @@ the same. A repetition that runs beside the first one cannot place a second time
 the token must be absent.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections import Counter

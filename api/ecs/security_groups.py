@@ -1,7 +1,5 @@
 """The security groups and the subnet in a call's ``networkConfiguration``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Services: these calls write the desired state, and the service scheduler acts on it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Converts ``deploymentConfiguration.strategy`` and related settings to a deployment's ``Staging``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

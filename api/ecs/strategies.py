@@ -1,7 +1,5 @@
 """Checks capacity provider strategies as ECS does, and the providers that a cluster lists."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

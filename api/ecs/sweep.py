@@ -13,8 +13,6 @@
 Tokens and tasks that a wrong clock dated in the future are kept as long, counted from when they were seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Tasks: describe, list, stop, protect. Running them is in ``run_task``."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import partial

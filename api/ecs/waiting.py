@@ -1,7 +1,5 @@
 """Lets RunTask's tasks wait for a pool to grow (``cluster.pools.provisioning``), in ECS's limits. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Shares the CA's limits on orders between teams, who all use one account. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Every method blocks. The library is slow to import, so this module is imported only when a request is due.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import ssl

@@ -1,7 +1,5 @@
 """The keys and certificates of ACME orders, as PEM."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64encode
 
 from cryptography import x509

@@ -1,7 +1,5 @@
 """Actions and conditions of listeners and rules. Validation accepts only what HAProxy accepts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from ipaddress import ip_network

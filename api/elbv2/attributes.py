@@ -1,7 +1,5 @@
 """Attributes, with ELBv2's defaults. docs/reference/load-balancers.md says which take effect."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

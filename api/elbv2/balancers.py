@@ -1,7 +1,5 @@
 """Load balancers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from itertools import cycle

@@ -5,8 +5,6 @@ CA validate and issue. So whoever comes after a process that was killed finishes
 conditional on the host's record, and a certificate is stored together with that.
 """
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import Iterable

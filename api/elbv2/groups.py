@@ -1,7 +1,5 @@
 """Target groups and their health checks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Listeners and their certificates. A port has one listener: every balancer process serves them all."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """ARNs, resource lookups, pagination, and the single write path of ELBv2. Lookups raise ``ApiError``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Until then the rule names the new group with weight 0, so that the balancers check its targets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Releases the services that an apply kept until their routes have moved: see ``api.apply.routes``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

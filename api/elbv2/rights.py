@@ -1,7 +1,5 @@
 """Permissions for each ELBv2 operation: its action on each resource it names. Reading is all or nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from api.auth.policy.builtin import Permissions

@@ -1,7 +1,5 @@
 """Listener rules. They are stored in their listener's record, so priorities are swapped atomically."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from api.aws.errors import invalid

@@ -1,7 +1,5 @@
 """Tags of balancers, listeners, rules and target groups."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from api.aws import tags

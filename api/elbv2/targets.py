@@ -1,7 +1,5 @@
 """Manually registered targets, and the health of all targets."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 
 from api.aws.errors import ApiError

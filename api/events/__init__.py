@@ -17,8 +17,6 @@
 ==============  =================================================================
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
 

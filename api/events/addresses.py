@@ -4,8 +4,6 @@ An operator or an administrator gives the URL, but whoever runs its DNS zone giv
 connection is made to an address that was checked here, and never to a name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from ipaddress import IPv6Address, ip_address, ip_network

@@ -1,7 +1,5 @@
 """The ARNs of rules and of their targets. PURE."""
 
-from __future__ import annotations
-
 import re
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """Size accounting and limits for the outbox and the dead letters. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from sortedcontainers import SortedSet

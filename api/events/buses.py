@@ -1,7 +1,5 @@
 """The calls about event buses. ``default`` always exists, and has a record only once it was changed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The rule of ``synod webhook add --alarms``: built-in alarms as messages in Slack's format. PURE."""
 
-from __future__ import annotations
-
 import html
 import json
 

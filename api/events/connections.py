@@ -1,7 +1,5 @@
 """The calls about connections: the credentials of API destinations. No call returns a password or a key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Makes one attempt to send a target's next pending deliveries."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The calls about API destinations. They also show the webhooks that operators added."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial

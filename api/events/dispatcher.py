@@ -6,8 +6,6 @@ on the lock: every offer stands on what it replaces. Until there is a rule, it d
 It is not a controller: it must see every commit in order, from a stored cursor, and it calls other servers.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable

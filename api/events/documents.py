@@ -1,7 +1,5 @@
 """JSON whose numbers stay as they were written: to EventBridge, 300 is not 300.0. PURE."""
 
-from __future__ import annotations
-
 import json
 import math
 from typing import Any

@@ -4,8 +4,6 @@ Unlike EventBridge, a template escapes what it is filled with: a quote in a task
 its string, and can add no member to the JSON.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, ValuesView
 from typing import Any

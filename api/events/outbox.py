@@ -3,8 +3,6 @@
 A lane is delivered in order. Only keys are held in memory; the events stay in the journal.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

@@ -6,8 +6,6 @@ about a list of objects must hold of the same element. A dot in a name means nes
 That product can still be large, so ``Pattern.matching`` is a generator that pauses for other tasks.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import math
 import operator

@@ -1,7 +1,5 @@
 """Pings the webhooks of ``synod webhook add --ping`` while the cluster is healthy: a dead man's switch."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import trio

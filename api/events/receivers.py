@@ -1,7 +1,5 @@
 """Resolves a webhook's name, or an API destination's ``NAME/ID``, to the arguments of ``webhooks.post``."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

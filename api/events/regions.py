@@ -5,8 +5,6 @@ that it signs for, so events are translated for the rule. Patterns cannot be: a 
 any part of a region's name.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

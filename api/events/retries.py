@@ -4,8 +4,6 @@ Each of these offers stands on the delivery's record. Joined with a message for 
 it makes that happen exactly once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

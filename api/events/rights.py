@@ -1,7 +1,5 @@
 """Permissions for each EventBridge operation. Putting a target requires those of the target's action."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from api.auth.policy.needs import Need, by_action

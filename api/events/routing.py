@@ -5,8 +5,6 @@ the same order. The offer that writes some of them moves a cursor past them, and
 is written once, however many dispatchers run and wherever they are killed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import cache, partial

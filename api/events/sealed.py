@@ -1,7 +1,5 @@
 """Storage shared by connections and API destinations: a record, and beside it one encrypted value."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from api.ecs.calls import Call

@@ -1,7 +1,5 @@
 """Reads and updates rules for the handlers. Rules are few, so they are read from the journal each time."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace

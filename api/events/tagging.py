@@ -1,7 +1,5 @@
 """The tags of rules and of event buses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

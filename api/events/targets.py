@@ -1,7 +1,5 @@
 """The calls about a rule's targets. A target that could never work is refused when it is put."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

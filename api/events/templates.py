@@ -1,7 +1,5 @@
 """A job template as a rule's target. Putting the target requires the permissions to run its tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

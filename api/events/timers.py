@@ -1,7 +1,5 @@
 """Publishes the scheduled events of rules when they are due. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ A target that runs a fixed task becomes a schedule of its cluster (``schedulers.
 record of each run. For all other targets the rule publishes a ``Scheduled Event``, which is routed to them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime

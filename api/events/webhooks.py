@@ -4,8 +4,6 @@ The URL and the headers are ours, an operator's or an administrator's.
 What users wrote is in the body alone.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import re

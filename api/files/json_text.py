@@ -3,8 +3,6 @@
 What ``json`` would let pass silently is refused: a name that an object has twice, and ``NaN``.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

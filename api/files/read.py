@@ -4,8 +4,6 @@ A number stays the text that was written: what it means is known only where it s
 no number, and the ports 22:22 are no time of day, which YAML 1.1 would make of them.
 """
 
-from __future__ import annotations
-
 import json
 import operator
 import re

@@ -1,7 +1,5 @@
 """Converts a file's values to the parameters of an API call, each to its expected type. PURE."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Collection, Mapping

@@ -11,8 +11,6 @@
 =================  ===================================================================
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from api.auth.policy.builtin import Permissions, allow

@@ -4,8 +4,6 @@ The names and paths are AWS's. The documents are not: each allows what its purpo
 keeps the copy that it got, so a change here grants nothing to existing roles.
 """
 
-from __future__ import annotations
-
 import json
 
 from api.auth.policy.builtin import allow

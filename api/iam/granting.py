@@ -6,8 +6,6 @@ An excess is refused, not capped, so that the apply fails with the reason rather
 writing to all log groups is narrowed instead, since every execution role asks for it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Managed policies, their versions and their tags."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A role's inline policies, among them those of ``synod user``, and the managed policies attached to it."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

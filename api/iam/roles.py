@@ -1,7 +1,5 @@
 """Roles, their trust policies, permissions boundaries and tags."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from operator import itemgetter

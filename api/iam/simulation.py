@@ -1,7 +1,5 @@
 """SimulatePrincipalPolicy: evaluates a role's or a user's permissions as its real calls are evaluated."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 

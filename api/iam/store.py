@@ -4,8 +4,6 @@ A role holds a copy of each of its policies, so the gate reads one record. Each 
 is one transaction, which conflicts with any other that changes what it has checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio

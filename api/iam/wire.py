@@ -1,7 +1,5 @@
 """ARNs, documents, pages and errors, as IAM writes them."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

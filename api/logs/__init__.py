@@ -7,8 +7,6 @@ Pushed events (``writing``, ``batches``) are with agents too, which ``homes`` ch
 ``handover`` takes all logs off a machine: for ``mover`` if a pool removes it, else for ``leaving``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from api.auth.policy.builtin import Json, Permissions, allow, named_after

@@ -1,7 +1,5 @@
 """Asks agents for tasks' lines, for the parts of pushed streams, and to hand over logs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

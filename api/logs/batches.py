@@ -1,7 +1,5 @@
 """AWS's rules for a batch of PutLogEvents. PURE."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 from typing import Any

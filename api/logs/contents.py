@@ -1,7 +1,5 @@
 """The visible contents of a log group, without expired or deleted events and those of other teams."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace

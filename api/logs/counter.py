@@ -6,8 +6,6 @@ line counts once, whichever process is killed and however many run.
 Values get the time of the count, not of the line: an alarm may have judged the line's period already.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

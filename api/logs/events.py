@@ -1,7 +1,5 @@
 """Log streams, and the lines in them, as the agents have them."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The calls on metric filters. They are part of their group's record, and go with it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Log groups: those that were created, and those that exist because tasks write to them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext

@@ -4,8 +4,6 @@ Nothing is deleted at the source, and what has arrived is not sent again. So any
 several may work on the same machine.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Chooses the machine that stores the next events of a pushed stream. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """Moves the logs off an instance that is about to be deregistered."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -5,8 +5,6 @@ The lock on a machine only saves work (``api.logs.handover``). It is held for on
 is limited: another process may reach an agent that its holder cannot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
 from functools import partial

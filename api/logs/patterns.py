@@ -1,7 +1,5 @@
 """Filter patterns (``agent.logs.patterns``), with the API's errors. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from agent.logs import patterns

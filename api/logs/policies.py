@@ -4,8 +4,6 @@ In AWS they let other services deliver logs. Here an Allow grants nothing, as in
 they are stored only. A Deny is refused: tasks write their lines without passing the API.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Maps containers to the log groups that they write to, and names their streams."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ A writer renews a stream's record before it sends events, unless that is recent,
 on a record that is much older. So no acknowledged event is deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial

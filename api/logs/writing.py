@@ -1,7 +1,5 @@
 """Creates and deletes log streams, and puts log events. The journal records which agents store them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

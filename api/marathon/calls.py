@@ -1,7 +1,5 @@
 """The request context of Marathon's handlers, and the commit of a change."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace

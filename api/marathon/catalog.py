@@ -4,8 +4,6 @@ The service is the truth: a version is shown only as far as the service still ag
 is about to apply it. So a change through ECS or ``synod service`` shows here too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property
 

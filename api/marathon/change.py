@@ -7,8 +7,6 @@ and confinement are checked here for everything that the scheduler later applies
 The offer is conditional on all Marathon records of the cluster: locks, service ports and cycles span apps.
 """
 
-from __future__ import annotations
-
 import copy
 import random
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Reads an app's container, network and ports, in their older forms too. PURE."""
 
-from __future__ import annotations
-
 import re
 
 from api.marathon.errors import unprocessable

@@ -1,7 +1,5 @@
 """Errors as Marathon words them. An error's ``fields`` go beside its message. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from api.aws.errors import ApiError

@@ -4,8 +4,6 @@ An event's ``resource`` is its ``eventType``. Its ``service`` is the ids of the 
 task definitions whose contents it shows, with spaces between them: a reader must be allowed to see them all.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Null is the same as absent. A number or a boolean may also be text, as ``synod apply`` reads it from a file.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping

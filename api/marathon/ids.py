@@ -1,7 +1,5 @@
 """Ids of apps and groups, their services' names, and versions. PURE."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 

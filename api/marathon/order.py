@@ -1,7 +1,5 @@
 """The steps of a deployment, from the dependencies of apps and groups. PURE."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter

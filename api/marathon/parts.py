@@ -1,7 +1,5 @@
 """Divides a change that is too large for one deployment among several, which run side by side."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Marathon's port: its calls, its errors and its event stream."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial

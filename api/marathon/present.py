@@ -3,8 +3,6 @@
 Add no member that the models of the Python client lack: it raises an error on any.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator
 

@@ -1,7 +1,5 @@
 """Marathon's read-only calls. A listing has only what the caller may see."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Converts request bodies to changes of apps and groups."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from contextlib import suppress

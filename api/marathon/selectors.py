@@ -1,7 +1,5 @@
 """Label selectors, such as ``tier==web, env in (test, prod), public``. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 

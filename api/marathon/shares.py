@@ -1,7 +1,5 @@
 """Keeps a tenant to its share of a cluster's apps, groups and service ports. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from api.core.quotas import SHARE_RULE, Tally, Usage

@@ -3,8 +3,6 @@
 Reading a spec again gives the same spec, so what GET shows can be sent back.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from typing import Any

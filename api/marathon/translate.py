@@ -1,7 +1,5 @@
 """From an app's spec to a task definition and the settings of a service, and back. PURE."""
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The calls that change apps, groups, tasks and deployments."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import replace

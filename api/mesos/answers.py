@@ -5,8 +5,6 @@ places some tasks and holds the rest again, so nobody else gets the room in betw
 rescinded, the tasks that remain are reported lost.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Mapping, Sequence

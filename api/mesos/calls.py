@@ -4,8 +4,6 @@ Any reply but 2xx ends most frameworks. So what is merely out of date, such as a
 task, gets 202 and an event, as in Mesos.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import uuid

@@ -1,7 +1,5 @@
 """Mesos's ``ContainerInfo``. PURE. Everything here raises ``Invalid``."""
 
-from __future__ import annotations
-
 import posixpath
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 To others it does not exist.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import aclosing

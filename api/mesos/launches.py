@@ -1,7 +1,5 @@
 """Reads the operations of an ACCEPT. PURE."""
 
-from __future__ import annotations
-
 from api.mesos import updates
 from api.mesos.programs import Defaults, Program, program_of
 from api.mesos.resources import claim_of

@@ -3,8 +3,6 @@
 There ids are bare strings, resources are maps, and agents are called slaves.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping

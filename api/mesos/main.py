@@ -1,7 +1,5 @@
 """``synod mesos`` as a program: an API process that serves a Mesos master's port."""
 
-from __future__ import annotations
-
 import trio
 
 from api.core.ports import Dialect

@@ -8,8 +8,6 @@ reader costs no memory for offers and updates. A simulation needs no HTTP::
     events, chores = outbox.take(state, now)
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections import OrderedDict, deque

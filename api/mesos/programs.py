@@ -4,8 +4,6 @@ The command, the environment and the size are overrides, so tasks that differ on
 definition. Everything here raises ``Invalid``.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Parses a framework's ``FrameworkInfo``, and decides whether it may subscribe. PURE."""
 
-from __future__ import annotations
-
 import random
 import re
 from dataclasses import replace

@@ -4,8 +4,6 @@ Mesos counts to three decimals. Both directions round down, so tasks whose sum f
 numbers also fit in Synod's.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -3,8 +3,6 @@
 Everything here raises ``ApiError``.
 """
 
-from __future__ import annotations
-
 from api.auth.policy.charging import Payer, denied, on_work, payer_of, stored_payer
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT

@@ -1,7 +1,5 @@
 """The subscriptions that this process serves. Each has a lease, so it ends when the process does."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """The master's HTTP endpoints for tools. Each shows what the caller could describe through ECS."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress

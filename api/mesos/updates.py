@@ -4,8 +4,6 @@ Updates are not queued. They follow from the task's records and from what its fr
 so every process finds the same one, with the same uuid.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Iterator

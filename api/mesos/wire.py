@@ -4,8 +4,6 @@ Clients write what their protobuf libraries produce, so reading is lenient: ``nu
 are ignored, a number or a truth value may be a string, and one object may stand for a list.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """EventBridge Scheduler, for clusters, queues and event buses. Its schedules are those of ``synod cron``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
 

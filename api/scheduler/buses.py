@@ -1,7 +1,5 @@
 """An event bus as a schedule's target."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

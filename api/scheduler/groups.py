@@ -5,8 +5,6 @@ rewrites the group's record in the same offer: that excludes a namesake in anoth
 deletion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Queues as a schedule's target, and for its dead letters."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

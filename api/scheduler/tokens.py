@@ -4,8 +4,6 @@ A deleted schedule leaves no record that could hold the token. So the offer clai
 RunTask uses, which expire after a day.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Awaitable, Callable

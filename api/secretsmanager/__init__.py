@@ -12,8 +12,6 @@ There is no Lambda, so ``RotateSecret`` is refused. Clients rotate a secret them
 AWSPENDING, and make it current with ``UpdateSecretVersionStage``.
 """
 
-from __future__ import annotations
-
 from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns

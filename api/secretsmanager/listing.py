@@ -1,7 +1,5 @@
 """Lists secrets, and the versions of one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from itertools import chain

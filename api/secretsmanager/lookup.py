@@ -1,7 +1,5 @@
 """Finds, updates and describes the secret that a call names; also the errors common to all calls."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any

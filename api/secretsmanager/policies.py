@@ -1,7 +1,5 @@
 """Puts, gets and checks a secret's resource policy. ``lookup.check_policy`` applies it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import replace

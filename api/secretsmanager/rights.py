@@ -1,7 +1,5 @@
 """Permissions for each Secrets Manager operation: its action, on the secret that it names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from api.auth.policy.needs import ANY_SUFFIX, Need

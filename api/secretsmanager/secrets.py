@@ -1,7 +1,5 @@
 """Creates, describes, tags and deletes secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Reads and writes the values of secrets, and moves their stages."""
 
-from __future__ import annotations
-
 import hmac
 import string
 import uuid

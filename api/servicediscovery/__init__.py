@@ -9,8 +9,6 @@
 ==============  ==========================================================
 """
 
-from __future__ import annotations
-
 from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in

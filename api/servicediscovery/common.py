@@ -1,7 +1,5 @@
 """Code shared by namespaces and services: lookups, filters, operations and tags."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

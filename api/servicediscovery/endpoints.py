@@ -1,7 +1,5 @@
 """Cloud Map's instances. These include tasks, which the scheduler registers and deregisters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Cloud Map's namespaces. There is one network, so ``Vpc`` is ignored and names are unique."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Permissions for each Cloud Map operation: its action, on the namespace or service that it names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from api.auth.policy.builtin import NAMESPACE_ENDINGS, Json, Permissions, allow

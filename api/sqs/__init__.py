@@ -1,7 +1,5 @@
 """SQS, in its JSON and query protocols. ``cluster.messages`` defines how the journal stores queues."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial, wraps
 from typing import Any

@@ -1,7 +1,5 @@
 """Parses a queue's attributes, all strings in SQS, into its record, and formats them for responses. PURE."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

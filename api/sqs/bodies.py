@@ -7,8 +7,6 @@ A large message fits neither a value of the journal nor an offer. Its parts are 
 ``Upload`` that no receiver sees, and the offer that sends it is conditional on that upload.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Helpers shared by the SQS handlers: a call's queue, changes, and batches."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any

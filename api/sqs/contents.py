@@ -1,7 +1,5 @@
 """Validation of message contents, and the checksums that SDKs verify. PURE."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Queues: created, found, described, changed, purged, deleted."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from contextlib import suppress

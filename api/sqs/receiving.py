@@ -4,8 +4,6 @@ A message is hidden in the journal before it is handed out, and stays there unti
 dies, consumer or API process, it comes again when its visibility timeout is over.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Permissions for each SQS operation: its action on its queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from api.auth.policy.needs import Need

@@ -1,7 +1,5 @@
 """SendMessage and its batch."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Sequence

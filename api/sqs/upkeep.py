@@ -1,7 +1,5 @@
 """Deletes expired and purged messages and old deduplication ids, and marks queues over their share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 

@@ -9,8 +9,6 @@
 Plain parameters are encrypted like secure ones: people put passwords into either.
 """
 
-from __future__ import annotations
-
 from api.auth.policy.builtin import Permissions
 from api.auth.policy.needs import by_action
 from api.aws import errors

@@ -5,8 +5,6 @@ possessive repeats, huge repetitions) goes to ``re`` in a child process with a l
 ``re`` cannot be interrupted and holds the GIL.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Parameter references: a name or an ARN, optionally with a version or a label after a colon."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Gets and describes parameters, by name or by path."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Permissions for each Parameter Store operation: its action, on each parameter or path that it names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from api.auth.policy.needs import Need

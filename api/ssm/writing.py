@@ -1,7 +1,5 @@
 """Puts, labels, tags and deletes parameters."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ The journal keeps only the message, so the name is read from its wording. That a
 earlier versions. Messages about started and stopped tasks and about deployments have events of other types.
 """
 
-from __future__ import annotations
-
 import re
 
 from cluster.fit.feasible import DISTINCT_INSTANCE, MEMBER_OF, MEMBER_OF_MARK, NETWORK, VOLUME

@@ -1,7 +1,5 @@
 """The event of an alarm that changes its state, as CloudWatch sends it. PURE."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Only jobs whose own records a commit writes are looked at, and of an array only 
 or were until then. So an array that waits, or is cancelled, makes one event whatever its size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

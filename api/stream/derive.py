@@ -5,8 +5,6 @@ gets what a reader gets that was always there. A task or an instance has an even
 becomes its ``version``, and the detail comes from the function that answers DescribeTasks.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """An event, its position in the history, and filters. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from datetime import UTC, datetime

@@ -7,8 +7,6 @@ costs no memory and holds nobody up. A window reads on only while somebody waits
 nobody uses it: a process without readers pays nothing.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 A task that waits has no record, and so no event: a job makes a few events for each step, whatever its count.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The events of the decisions on pools of machines. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads the events after any revision: loads the state at that revision, and tails the journal from it."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager

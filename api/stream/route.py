@@ -1,7 +1,5 @@
 """``GET /_synod/events``: the stream as server-sent events, or as one JSON object a line."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """AWS STS, limited to ``aws sts get-caller-identity``, with which users check their setup."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

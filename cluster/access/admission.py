@@ -7,8 +7,6 @@ checksum over its cluster, which a name that was drawn at random does not have.
 An operator's identity would be too much: it could create a node's token, and so obtain the CA's key.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from cluster.access.roles import BINDINGS, PROVIDERS

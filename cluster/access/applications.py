@@ -1,7 +1,5 @@
 """Rules for the role ``app``: the keys of its grant and its own leases, and nothing else. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, Final

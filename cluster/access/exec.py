@@ -1,7 +1,5 @@
 """Decides whether commands may be run in a task. PURE."""
 
-from __future__ import annotations
-
 from cluster.state import ClusterState, TaskView
 
 

@@ -1,7 +1,5 @@
 """The ``journal.security.policy.Policy`` by which journal nodes enforce ``cluster.access.roles``. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The list of revoked certificates, kept up to date for a process that accepts connections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from journal.client import Journal

@@ -5,8 +5,6 @@ name, ``**`` all that follows, ``{self}`` the caller's own name, and ``{cluster}
 in: any, unless the record ``identity/clusters/ROLE/NAME`` names some, with blanks between them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Such a node does not know the newer kinds of record, so it lets only operators write them.
 """
 
-from __future__ import annotations
-
 import re
 
 from journal.errors import PermissionDenied

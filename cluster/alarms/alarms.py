@@ -4,8 +4,6 @@ An alarm's history is a ring of keys. Its state record counts the entries, and e
 that record, so nobody has to read the history to add to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple

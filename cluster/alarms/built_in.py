@@ -7,8 +7,6 @@ Each is a composite alarm whose rule is a constant, and whose description is the
 a history, and other rules can name it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 

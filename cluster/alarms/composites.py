@@ -1,7 +1,5 @@
 """Evaluates a composite alarm from the states of its children. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from cluster.alarms import alarms

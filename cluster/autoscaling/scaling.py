@@ -1,7 +1,5 @@
 """Finds and writes the scaling records of a service, for the API, the commands and the scheduler. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

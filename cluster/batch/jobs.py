@@ -1,7 +1,5 @@
 """Helpers shared by all job interfaces: job ids, lookup by id or name, and past attempts."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncGenerator, Callable, Iterable
 from dataclasses import replace

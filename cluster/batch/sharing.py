@@ -7,8 +7,6 @@ operator gave the team. Work without a team is the operator's, who has weight 1 
 Shares count present use, not decayed past use as in Slurm, so all copies agree on the order without a clock.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import cached_property
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 ``synod.jobs`` makes one of a file, and ``api.commands.submission`` turns it into a ``Job`` and definitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -7,8 +7,6 @@ placement asks ``Confinement.refusal`` before it places a task, and the agent as
 Options are matched against lists of what is known to be safe: anything else is refused.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Options of ``docker run``, as Mesos and Marathon pass them, in a container's definition. PURE."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ nothing restarts nothing, and an agent can check what another one sends. The eng
 covers the time of the build, and differs between the engine's two kinds of store.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -5,8 +5,6 @@ Placement and the agent ask the same function, ``runtime_for``. The agent writes
 task, which then keeps it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

@@ -7,8 +7,6 @@ have a read-only root, and Docker rejects the security option ``MARK``.
 Fields are matched against lists of what is known to be safe: one that is added later is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """How long the hooks of a container may delay its stop signal. PURE."""
 
-from __future__ import annotations
-
 from cluster.records import ContainerDefinition
 from cluster.records.container_hooks import DRAIN_TIMEOUT_S_DEFAULT, HOOK_S_MAX, drain_step
 

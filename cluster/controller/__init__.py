@@ -14,8 +14,6 @@ are conditional, so any number of copies may run.
 See ``docs/tutorials/write-a-scheduler.md``.
 """
 
-from __future__ import annotations
-
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set

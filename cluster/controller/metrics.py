@@ -1,7 +1,5 @@
 """Metrics of a process's controllers: activity counters and failing keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

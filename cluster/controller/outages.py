@@ -1,7 +1,5 @@
 """Tracks journal outages, during which no process could report. PURE. Times are monotonic seconds."""
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 

@@ -1,7 +1,5 @@
 """Controllers as a program, with logs, probes, metrics and heartbeats."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable, Iterable, Sequence

@@ -5,8 +5,6 @@
 * A call that raises is retried with backoff, and its key is listed as failing until a call succeeds.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable

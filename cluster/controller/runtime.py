@@ -4,8 +4,6 @@ A round reconciles the keys that are due, all at one revision, and submits their
 round begins when the state shows what became of them. Nothing that a controller raises ends the runtime.
 """
 
-from __future__ import annotations
-
 import random
 from abc import abstractmethod
 from collections import Counter

@@ -1,7 +1,5 @@
 """A controller that deletes expired records which are too many for any process to follow."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 

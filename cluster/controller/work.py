@@ -9,8 +9,6 @@ copy that lost a key lets the winner go first from then on, and steps in only if
 only spares conflicts: that nothing is done twice is for the journal to say.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import field

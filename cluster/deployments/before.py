@@ -3,8 +3,6 @@
 ``schedulers.service.before`` runs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Data of 1.1.0: finds the Compose secrets that are stored in task definitions, unencrypted. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from cluster.deployments.projects import is_active, projects_of, services_of

@@ -4,8 +4,6 @@ Completion cannot be the only test. A deployment that is superseded before its t
 completes, and boto3's ``services_stable`` waiter returns as soon as they run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 

@@ -1,7 +1,5 @@
 """Keeps a move from separating a project's services from their host paths. PURE."""
 
-from __future__ import annotations
-
 from cluster.deployments.projects import is_active
 from cluster.records import TaskDefinition
 from cluster.records.pins import holds_data, host_paths_name, pinned_volumes

@@ -5,8 +5,6 @@ waits for a release must still learn how it ended. So the scheduler records the 
 that is no longer PRIMARY, and readers bring those up to date with the same function.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 

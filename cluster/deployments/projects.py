@@ -1,7 +1,5 @@
 """The services of a Compose project, and their readiness. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from cluster.deployments.fallback import FAILURES_MIN

@@ -4,8 +4,6 @@ The service's record has those of the PRIMARY deployment. They are copied to it 
 so it does not matter which API, or which release, made it.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds a service's earlier releases for a rollback, in its record and in the journal's history."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 

@@ -6,8 +6,6 @@ nothing of other owners. They avoid the word "unable", which ecs-deploy takes fo
 A record that is read here belongs in ``schedulers.service.references``, so that its change is noticed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import chain, islice

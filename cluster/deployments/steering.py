@@ -3,8 +3,6 @@
 Each is None unless the release is still under way. The service scheduler does the rest.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

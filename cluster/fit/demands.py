@@ -5,8 +5,6 @@ elsewhere starts with an empty folder, or not at all. So placement asks the inst
 agent registers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from cluster.containers.confinement import CONFINED, CONFINES, Confinement, Hazards, hazards_of

@@ -8,8 +8,6 @@ journal to check, offer by offer.
 To add a filter: write a function (judge, view, taken) that yields refusals, and put it into ``_FILTERS``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress

@@ -10,8 +10,6 @@ ECS never uses a pool of weight 0, which leaves no way to say "spot, else on dem
 default strategy into a service; here it is read at each placement, since a copy shows in Terraform's plans.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections import Counter

@@ -5,8 +5,6 @@ action and a resource must be covered by a single statement; it does not try uni
 are those of ``documents.read``, whose conditions are never negated.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase

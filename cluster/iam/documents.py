@@ -5,8 +5,6 @@ A statement has an ``Effect``, ``Action``, ``Resource`` and perhaps a ``Conditio
 passed over: a statement that is not understood would allow too much, or too little.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

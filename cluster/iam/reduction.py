@@ -4,8 +4,6 @@ It fails closed. An Allow with a part that cannot be evaluated is dropped; in a 
 everything. The result is what a role stores.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple

@@ -6,8 +6,6 @@ Data of 0.2.0: a queue's policy may be any text, so any text can be read. A part
 evaluated is assumed to match, and the refusal names that part.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

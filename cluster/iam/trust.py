@@ -4,8 +4,6 @@ Only tasks assume roles here, so a trust policy decides one thing: whether they 
 principals are accepted and admit nobody. One about tasks that cannot be evaluated is refused.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.arn import Arn

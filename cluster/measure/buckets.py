@@ -7,8 +7,6 @@ keys, and the sweep looks only at what is due. So ``TIERS`` is a part of the for
 Buckets have no sketches for percentiles: scaling needs only count, sum, minimum and maximum.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

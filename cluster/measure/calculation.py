@@ -4,8 +4,6 @@ A value is a number, a time series, or an array of time series. Where only one o
 other counts as 0. A result that is no finite number, as after a division by zero, is no point.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

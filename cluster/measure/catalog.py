@@ -1,7 +1,5 @@
 """Catalog of the metrics that can exist in the namespaces that users cannot write."""
 
-from __future__ import annotations
-
 from cluster.measure import depths, pools, task_counts, traffic, usage
 from cluster.measure.namespaces import ECS, INSIGHTS, SQS
 from cluster.measure.shapes import USED

@@ -3,8 +3,6 @@
 Samples stay in memory, so that an idle queue writes nothing to the journal.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

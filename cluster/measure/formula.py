@@ -3,8 +3,6 @@
 From the weakest to the strongest: ``OR``, ``AND``, comparisons, ``+ -``, ``* /``, unary ``-``, ``^``.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The file begins with a copy of the history, a frame for each track. Each round o
 frame is a mark, a length, a CRC-32 and MessagePack, so a torn or damaged one costs only what it held.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Container, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Queries the metric histories of many agents or balancers concurrently, and lists those that failed."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ columns; the time is the end of the interval that was sampled, so that the last 
 seconds' worth. Rows merge as they age, each column by its own rule: sums and extremes stay exact.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Metric data points, series, and the interface of a metric source. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 

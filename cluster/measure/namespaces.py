@@ -1,7 +1,5 @@
 """Synod's own metric namespaces, and static properties of metrics, such as retention. PURE."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cluster.measure import buckets, history

@@ -1,7 +1,5 @@
 """ECS's metric of managed scaling, from the changes that each pool's status keeps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from math import ceil

@@ -3,8 +3,6 @@
 GetMetricData, alarms and scaling policies all ask this way. Only ``answer`` reads anything.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 The API has a copy of all queues. Any other process follows a queue from when it first reads its metrics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import field

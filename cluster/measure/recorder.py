@@ -4,8 +4,6 @@ Queries are answered from memory. The file is written beside the sampling and ne
 full, hung or damaged costs only what a restart would have found there.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Columns and labels of the metric histories of agents and balancers. PURE."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from cluster.measure.history import Shape

@@ -1,7 +1,5 @@
 """The source of users' own metrics, which it reads from the journal. ``api.cloudwatch.store`` writes them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.codec import RecordInvalid

@@ -1,7 +1,5 @@
 """The namespace ``ECS/ContainerInsights``: how many tasks a service had, from the times in their records."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from math import ceil, inf

@@ -1,7 +1,5 @@
 """Resource usage over a time span, ranked by task, service, team or machine. PURE."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The namespaces of load balancers, from the histories of all balancer processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 

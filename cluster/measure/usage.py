@@ -1,7 +1,5 @@
 """The namespace ``AWS/ECS``: tasks' resource usage, from the metric histories of their agents."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -5,8 +5,6 @@ its front, and not while any of it is in flight. So every receive from a line ch
 two receivers cannot both succeed. No step takes longer for the messages that wait behind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import field
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """Every change of a message queue, as an offer. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 

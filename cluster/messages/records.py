@@ -4,8 +4,6 @@ Purging gives a queue a new store, so it takes one small offer however many mess
 in a store of no queue is deleted later.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ machine's balancer listens. So any number of aliases share a port, with each oth
 and none is open at the addresses where traffic comes in.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from ipaddress import IPv4Network

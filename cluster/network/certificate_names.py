@@ -1,7 +1,5 @@
 """The hosts for which HAProxy would choose a certificate."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Resolves security group rules to the peers they match, identically for agents and balancers. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from ipaddress import ip_network

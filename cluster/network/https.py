@@ -3,8 +3,6 @@
 Nothing but the routes says so: a host has one while a listener names its secret and has a rule for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from math import inf

@@ -1,7 +1,5 @@
 """The members of security groups and subnets, from the cluster's state. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network
 

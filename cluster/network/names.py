@@ -1,7 +1,5 @@
 """Service discovery: derives the endpoints under which tasks are published. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

@@ -6,8 +6,6 @@ which: it is where their members and the members' pinned volumes are. So a proje
 leaves nothing to clean up.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ service's, which has no record. Balancers give it its share of what any rule for
 In the end the new tasks join that too. So no listener is ever rewritten, and none is left half-way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import NamedTuple

@@ -5,8 +5,6 @@ it sends anything there, and deletes it once the target has drained. The agent s
 gone, so it makes no difference who asked for the stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A balancer uses the tunnel of its machine's agent, which has peers only in its o
 ``balancer.tunnels`` judges single targets. This is what can be known before there are any.
 """
 
-from __future__ import annotations
-
 from cluster.records import BalancerProcess, ContainerInstance, InstanceStatus
 from cluster.state import ClusterState
 

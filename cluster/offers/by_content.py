@@ -1,7 +1,5 @@
 """Task definitions that are registered by their content, and deleted once nothing refers to them. PURE."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import replace
 

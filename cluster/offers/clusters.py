@@ -1,7 +1,5 @@
 """Offers for clusters, task definitions, idempotency tokens and account settings. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster import keys

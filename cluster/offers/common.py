@@ -1,7 +1,5 @@
 """Building blocks shared by all of the cluster's offers. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.codec import Record

@@ -1,7 +1,5 @@
 """Offers that a Mesos master submits on behalf of its frameworks. PURE."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Offers for container instances: registration, settings, liveness. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster import keys

@@ -1,7 +1,5 @@
 """Offers for user operations on jobs. The scheduler's offers are built in ``schedulers.job``. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import reduce

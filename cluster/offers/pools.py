@@ -1,7 +1,5 @@
 """Offers by which providers and the API report on a pool's machines. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster.kinds import Kind

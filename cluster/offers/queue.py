@@ -1,7 +1,5 @@
 """Offers for queued runs, which wait for capacity. PURE."""
 
-from __future__ import annotations
-
 from cluster import keys
 from cluster.offers.common import delete_if, put_if
 from cluster.records import QueuedRun

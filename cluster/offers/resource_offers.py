@@ -1,7 +1,5 @@
 """Creates and rescinds resource offers: holds on free capacity for a Mesos framework. PURE."""
 
-from __future__ import annotations
-
 from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import label_of, take

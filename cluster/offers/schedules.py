@@ -1,7 +1,5 @@
 """Offers for schedules and their due runs. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cluster import keys

@@ -1,7 +1,5 @@
 """Offers for services: their desired state, their tasks and their rollout progress. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple

@@ -1,7 +1,5 @@
 """Offers for teams' shares, quotas and holds. PURE."""
 
-from __future__ import annotations
-
 from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import label_of

@@ -1,7 +1,5 @@
 """Size limits of a single offer to the journal. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from journal.limits import Limits

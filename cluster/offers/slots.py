@@ -1,7 +1,5 @@
 """Slots: places that a scheduler fills with one task at a time. PURE."""
 
-from __future__ import annotations
-
 from cluster import keys
 from cluster.offers.common import put_if, together
 from cluster.offers.tasks import place

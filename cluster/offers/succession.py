@@ -1,7 +1,5 @@
 """Offers that declare a journal the successor of another, and adopt the tasks that ran under it. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster import keys

@@ -1,7 +1,5 @@
 """Offers that place, stop, report on and delete tasks. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster import keys

@@ -1,7 +1,5 @@
 """Offers for pinned volumes: their home instances, and the agents' inventories. PURE."""
 
-from __future__ import annotations
-
 from cluster import keys
 from cluster.offers.common import delete_if, put_if
 from cluster.records import VolumeHome, VolumeInventory

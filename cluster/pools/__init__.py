@@ -1,7 +1,5 @@
 """View of a pool within one cluster: its record, status, machines and instances. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.fit.strategies import FARGATE

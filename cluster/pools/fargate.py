@@ -6,8 +6,6 @@ operator has changed its settings.
 Another cluster's machines cannot be borrowed: an agent's identity and capacity belong to one cluster.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cluster.fit.strategies import ANY_MACHINE, FARGATE, strategy_in

@@ -6,8 +6,6 @@ strategy goes on to its next pool.
 If tasks fell back or preempted at once, a pool that scales to 0 would never get its share.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster.fit.feasible import Judge, Need

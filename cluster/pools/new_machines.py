@@ -5,8 +5,6 @@ registration of the latest machine is kept as a sample; without one, the agent i
 task definition demands of it, and to have the runtime and platform that a constraint asks for.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Looks up providers, the programs that start and stop a pool's machines, in the cluster state. PURE."""
 
-from __future__ import annotations
-
 from cluster.kinds import Kind
 from cluster.records.providers import Provider
 from cluster.state import ClusterState

@@ -6,8 +6,6 @@ places it in its turn. One that is stopped first, or waits too long, becomes a S
 only one of them is accepted.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster import keys, offers

@@ -1,7 +1,5 @@
 """An expression as a tree. PURE. Parentheses only group, so they are not in it."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from journal.util.lazy import dataclass

@@ -6,8 +6,6 @@ Virtual Machine Approach"). That takes at most the program's length times the te
 each text; a ``Budget`` bounds the sum. Each syntax has its own reader, which puts ``Part``s together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import field
 from functools import cache, cached_property

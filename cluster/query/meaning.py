@@ -8,8 +8,6 @@
   if any of them fits, its negation if none does.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache

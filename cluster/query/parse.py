@@ -16,8 +16,6 @@
     literal   := 'quoted' | "quoted" | bare word
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -7,8 +7,6 @@ groups, ``|``, ``* + ? {m} {m,} {m,n}`` (lazy ones too: it changes nothing here)
 ``(?i)`` at the beginning. The whole value must match.
 """
 
-from __future__ import annotations
-
 import math
 
 from cluster.query.automaton import (

@@ -7,8 +7,6 @@ references, conditional and atomic groups and possessive repeats need backtracki
 ``PatternInvalid``.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable

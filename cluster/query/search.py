@@ -5,8 +5,6 @@ costs one dictionary lookup a character. Computing steps is what a hostile patte
 that has a budget.
 """
 
-from __future__ import annotations
-
 from cluster.query.pattern import Pattern
 
 REMEMBERED_STATES_MAX = 200_000

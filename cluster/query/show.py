@@ -1,7 +1,5 @@
 """An expression as text: ``parse(show(expression)) == expression``. PURE."""
 
-from __future__ import annotations
-
 from cluster.query.ast import And, Compare, Exists, Expression, In, Not, Or
 
 

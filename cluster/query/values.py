@@ -1,7 +1,5 @@
 """Values of the query language: versions, instants, numbers, patterns. PURE."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 from functools import lru_cache

@@ -4,8 +4,6 @@ NOT binds tighter than AND, and AND than OR. A rule is kept in postfix order (Di
 that neither parsing nor evaluating it recurses.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Records of CloudWatch alarms: configuration, current state and history. PURE."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from cluster.codec import Record

@@ -1,7 +1,5 @@
 """The record that advertises where an API process listens. PURE."""
 
-from __future__ import annotations
-
 from cluster.codec import Record
 from journal.util.lazy import dataclass
 

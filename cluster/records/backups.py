@@ -1,7 +1,5 @@
 """Records of volume backups: plans, runs assigned to agents, and agents' reports. PURE."""
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 

@@ -3,8 +3,6 @@
 Names and attributes are those of ELBv2.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from enum import StrEnum

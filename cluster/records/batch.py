@@ -1,7 +1,5 @@
 """AWS Batch records other than jobs. No scheduler reads them: the API translates them to a ``Job``. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Owner and location of bundles (file sets in the agents' store). The files bypass the journal. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Mapping

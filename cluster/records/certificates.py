@@ -1,7 +1,5 @@
 """Certificates that the cluster obtains by ACME (RFC 8555). Their keys are secrets. PURE."""
 
-from __future__ import annotations
-
 import re
 
 from cluster.codec import Record

@@ -1,7 +1,5 @@
 """Records of clusters, idempotency tokens, queued runs and account settings. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Types shared by several records: statuses, tags, attributes, resources and task claims. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field
 from enum import StrEnum

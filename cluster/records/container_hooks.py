@@ -7,8 +7,6 @@ A longer ``stopTimeout`` is no substitute for a drain step: SIGTERM goes to the 
 programs, such as Spark's worker, do not exit once they have drained.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ RegisterTaskDefinition. Only an agent that knows the label gets such a task (``c
 and only Docker acts on them.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Containers of a task definition, and how a task may override them. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Task definitions: containers, volumes, and the resources that each task claims. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Stop reasons of tasks that an agent evicts for their disk usage. PURE."""
 
-from __future__ import annotations
-
 from cluster.records.common import StopCode
 
 DISK_LIMIT, DISK_PRESSURE = "DiskLimitError", "DiskPressureError"

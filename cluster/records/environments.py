@@ -1,7 +1,5 @@
 """Blox environments, at ``blox/environment/<name>``. They are read on demand, never tailed. PURE."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from cluster.codec import Record

@@ -3,8 +3,6 @@
 None of them is part of ``ClusterState``: schedulers and agents do not pay for them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

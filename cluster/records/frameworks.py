@@ -4,8 +4,6 @@ A resource offer is a ``cluster.records.shares.Hold``. Mesos's own messages are 
 passed on whole, also the fields that Synod does not know.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.codec import Record, empty_map

@@ -1,7 +1,5 @@
 """A container's health check: a command, or a probe that the agent makes. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

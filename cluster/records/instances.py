@@ -1,7 +1,5 @@
 """Records of container instances: agent registration, operator settings and remaining capacity. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Self

@@ -4,8 +4,6 @@ A job is a graph of steps, a step is an array of tasks, and an attempt is one ru
 not begun have no record: they are the indexes that are missing from ``StepProgress.begun``.
 """
 
-from __future__ import annotations
-
 import base64
 import heapq
 import weakref

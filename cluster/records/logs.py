@@ -3,8 +3,6 @@
 What containers write is with their agents.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from fnmatch import fnmatchcase

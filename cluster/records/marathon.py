@@ -4,8 +4,6 @@ An app is an ordinary service. These records hold only what a service cannot: th
 its earlier versions, and the order in which a change reaches several services.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any

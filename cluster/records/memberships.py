@@ -1,7 +1,5 @@
 """Records of membership in security groups and subnets. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from ipaddress import IPv4Address
 

@@ -1,7 +1,5 @@
 """Metric identifiers and queries, as used in the records of alarms and scaling policies. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.codec import Record, empty_map

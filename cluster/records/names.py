@@ -4,8 +4,6 @@ Cloud Map's "service" is a *registry* here, as ECS calls it, and its "instance" 
 taken. Every agent reads these records, so they hold addresses and ports and nothing else of a task.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from ipaddress import IPv4Address

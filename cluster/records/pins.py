@@ -4,8 +4,6 @@ A definition asks with the label ``io.synod.pinned`` on a shared Docker volume. 
 has no field for it, and tools that copy a definition pass labels on unchanged.
 """
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """IAM's managed policies. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.codec import Record, empty_map

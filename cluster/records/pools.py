@@ -4,8 +4,6 @@
 ``Machine`` one host that it asked the pool's provider for. No record names a program to run.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from cluster.codec import Record

@@ -3,8 +3,6 @@
 Unlike a pending task it claims no room, port or volume, so it works where the two tasks cannot coexist.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.codec import Record, empty_map

@@ -1,7 +1,5 @@
 """Compose projects. PURE."""
 
-from __future__ import annotations
-
 from cluster.codec import Record
 from cluster.records.services import Deployment
 from journal.util.lazy import dataclass

@@ -3,8 +3,6 @@
 A request for one is refused, unless an operator has accepted it as unenforced for the whole cluster.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Self
 

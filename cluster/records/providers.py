@@ -1,7 +1,5 @@
 """Provider records: the pools that a live scheduler can start machines for, and the machine specs. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.codec import Record, empty_map

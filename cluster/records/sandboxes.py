@@ -1,7 +1,5 @@
 """The limits of a task that runs untrusted code. ``cluster.containers.sandbox`` has the rules. PURE."""
 
-from __future__ import annotations
-
 from cluster.codec import Record
 from journal.util.lazy import dataclass
 

@@ -5,8 +5,6 @@ described as it was. ``cluster.autoscaling.scaling`` reads and writes these reco
 ``schedulers.scaling`` acts on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Records of schedules: their targets and times, and the outcome of each run. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Metadata of secrets and parameters. Values are stored separately, encrypted (``keys.sealed``). PURE."""
 
-from __future__ import annotations
-
 from cluster.codec import Record
 from cluster.records.common import Tag
 from journal.util.lazy import dataclass

@@ -1,7 +1,5 @@
 """Records of services: desired state, deployment progress, and the index of their tasks. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 

@@ -3,8 +3,6 @@
 Amounts are maps with the keys of ``Claim.numbers`` (``cpu``, ``memory``, ``resource:GPU``) and ``tasks``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.codec import Record, empty_map

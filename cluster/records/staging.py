@@ -3,8 +3,6 @@
 Shares of requests are in permille: ECS counts in tenths of a percent.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from cluster.codec import Record

@@ -1,7 +1,5 @@
 """The record by which an operator declares that one journal replaces another. PURE."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from cluster.codec import Record

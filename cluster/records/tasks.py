@@ -1,7 +1,5 @@
 """Records of tasks: desired state and observed status. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ Each table maps a status to what may follow it. A status may always be followed 
 itself. None is "no record yet". The documentation's tables are drawn from these.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """Monthly resource usage of a team's job attempts. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

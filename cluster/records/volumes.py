@@ -1,7 +1,5 @@
 """Records of pinned volumes: each volume's home instance, and each machine's inventory. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.codec import Record, empty_map

@@ -3,8 +3,6 @@
 A load balancer's groups and subnets are in its own record, and a task's in its ``networkConfiguration``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network

@@ -1,7 +1,5 @@
 """Logs the invalid records that a cluster state has skipped (``ClusterState.invalid``)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

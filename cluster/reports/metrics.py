@@ -1,7 +1,5 @@
 """Metrics of the cluster state, exported by the processes that hold it: schedulers and the API."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Everything that somebody might send is bounded: one statement, of so many steps,
 rows, of values of so many bytes; and nothing but reading is authorized.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ The reason that it gives is the key of the task, of the preparation for one, or 
 machine that was taken over shows what it was given, and nothing of what runs elsewhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster import keys

@@ -1,7 +1,5 @@
 """Evaluates a secret's resource policy for readers outside the API: tasks, balancers, backups. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster import keys

@@ -10,8 +10,6 @@ The forms of ``valueFrom`` are ECS's:
 Region and account are whoever's: a definition from elsewhere means what is here under that name.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping

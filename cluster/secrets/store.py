@@ -1,7 +1,5 @@
 """Writes and reads secrets: a record that anyone may read, and values that the journal nodes encrypt."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import NamedTuple
 

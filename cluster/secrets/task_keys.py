@@ -6,8 +6,6 @@ a task gets keys, and they end with the task. A key's token says whose it is and
 to another token belongs another key.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

@@ -5,8 +5,6 @@ secret is exchanged in one step by a new value; or in several, without Lambda, b
 that is tried out before it becomes the current one (``move``).
 """
 
-from __future__ import annotations
-
 import re
 import string
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Tasks of one cohort are in the same state of health, so ``cluster.status.health`
 A service's health then costs the same however many tasks it has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from cluster.records import SeenTargets

@@ -6,8 +6,6 @@ Any wider question decodes a whole kind, which is not deferred from then on: so 
 a result that "goes with the state" does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 

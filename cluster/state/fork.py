@@ -1,7 +1,5 @@
 """Copies tables and shares their records, which never change: far cheaper than decoding them again. PURE."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -5,8 +5,6 @@ shortest of the labels' lists, so a page costs what it holds, however many there
 everything else; only a combination of labels that each fit many and together few costs more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any

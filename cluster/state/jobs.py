@@ -1,7 +1,5 @@
 """View of a job with all its records in the cluster state. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

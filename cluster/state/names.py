@@ -1,7 +1,5 @@
 """The service discovery table: all records under ``names/``, decoded. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The cluster state as it will be if the offers that a scheduler has planned so far are accepted. PURE."""
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

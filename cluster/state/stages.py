@@ -1,7 +1,5 @@
 """The steps of a blue/green, canary or linear release, and its current step. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import takewhile
 from typing import NamedTuple

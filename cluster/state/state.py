@@ -8,8 +8,6 @@ the state before it or after it.
 A listing costs what its page holds, a lookup does not grow with the cluster (``cluster.state.indexes``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import Any, Protocol

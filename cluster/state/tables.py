@@ -4,8 +4,6 @@ Anyone may write to the journal, so a record that breaks its form is treated as 
 in ``invalid`` with the reason: one bad record must not stop a scheduler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import field, fields, replace
 from typing import Any

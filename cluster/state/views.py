@@ -1,7 +1,5 @@
 """Views that ``ClusterState`` returns: related records, joined, with the revisions that wrote them. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field
 from enum import StrEnum

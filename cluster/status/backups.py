@@ -1,7 +1,5 @@
 """Judges whether the journal's backups would survive the loss of all servers. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from cluster.status.problems import Problem, ProblemType

@@ -4,8 +4,6 @@ The console, live and past, and the commands all show what these functions retur
 They read only the cluster's records and no clock, so a revision has the same health whenever it is viewed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from enum import StrEnum
 from typing import NamedTuple

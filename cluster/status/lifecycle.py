@@ -4,8 +4,6 @@ These are Compose's ``depends_on`` and ``restart``. The service scheduler enforc
 deployment's rollout record; whoever shows or waits for a service asks here too.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from cluster.kinds import digest

@@ -1,7 +1,5 @@
 """Judges the machines that run tasks: whether their agents are well, and can keep tasks from keys. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Set
 from ipaddress import ip_address
 

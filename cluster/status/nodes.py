@@ -1,7 +1,5 @@
 """Judges the journal by its nodes' statuses: the quorum, and their alarms, clocks and settings. PURE."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Lists the machines preparing for a service's newest deployment (``cluster.records.preparations``). PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

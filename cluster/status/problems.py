@@ -3,8 +3,6 @@
 Metrics, events and webhooks follow from the alarms. ``synod status`` imports this, so it imports little.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A process counts as missing only if every node that could know of it was asked, 
 restarted node causes no false alarm.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 

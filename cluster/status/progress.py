@@ -1,7 +1,5 @@
 """Progress messages for users who wait for tasks and deployments. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The sentences of ``synod status`` about protections that are not enforced. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import batched
 

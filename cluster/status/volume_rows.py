@@ -1,7 +1,5 @@
 """Rows for displaying a cluster's pinned volumes. PURE."""
 
-from __future__ import annotations
-
 from cluster.records import InstanceStatus
 from cluster.records.pins import Pinned, shared_volumes
 from cluster.state import ClusterState, TaskView

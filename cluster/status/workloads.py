@@ -1,7 +1,5 @@
 """Judges what takes the whole state: services and schedules, and how long their problems may last. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator
 from functools import partial

@@ -4,8 +4,6 @@ A command or ``schedulers.schedule.backups`` writes a run, the agent (``agent.ba
 reports, and that controller ends it. So nothing depends on the command, or on the API, staying alive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple

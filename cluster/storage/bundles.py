@@ -1,7 +1,5 @@
 """Replica placement and retention of bundles (``cluster.records.bundles``). PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from cluster.kinds import Kind, digest

@@ -10,8 +10,6 @@ release 0.2.0 merged several is split. The offer that applies the project then d
 Afterwards ``takes_back`` refuses a rollback to the old writer.
 """
 
-from __future__ import annotations
-
 import posixpath
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping

@@ -9,8 +9,6 @@ It is named like the anonymous volume that a Compose file could list at that pat
 removing such an entry keeps the data.
 """
 
-from __future__ import annotations
-
 from cluster.containers.confinement import owner_of
 from cluster.containers.runtimes import needs_container
 from cluster.records import Service, TaskDefinition

@@ -4,8 +4,6 @@ No record says where a log went. Writers and readers compute the same order of m
 finds it at the first. Only two clusters qualify, so no other cluster's machine can pass off a log as moved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 from typing import Final

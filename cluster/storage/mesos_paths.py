@@ -1,7 +1,5 @@
 """The paths under which ``/files`` shows Mesos sandboxes. No machine has them. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 restic stores each piece once, so a new snapshot silently depends on old packs, even on damaged ones.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster.records.backups import BackupReport, BackupRun, RepositoryCheck

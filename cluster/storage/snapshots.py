@@ -4,8 +4,6 @@ Each snapshot is tagged with the size that was expected of it. So the repository
 shrunk, also after their predecessors were pruned or the cluster was lost. Another tag gives their order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, tzinfo

@@ -5,8 +5,6 @@ every later one is conditional on it, so a volume never gets two homes. A volume
 already: the agents' inventories say where. One copy becomes the home; of several, an operator chooses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Validates the DNS names that Synod serves. PURE."""
 
-from __future__ import annotations
-
 import re
 
 DNS_NAME_CHARS_MAX = 189

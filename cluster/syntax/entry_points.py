@@ -1,7 +1,5 @@
 """Entry points that are a shell with ``-c``, which ignores the words after its script. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Sequence

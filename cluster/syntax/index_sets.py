@@ -5,8 +5,6 @@ machine instructions for every 30. In a record it is text: ranges (``0-41,43``),
 longer than ``RANGES_MAX``, ``z`` and the compressed bits. So its size has a bound, whichever tasks fail.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import zlib

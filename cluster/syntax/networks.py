@@ -1,7 +1,5 @@
 """Networks in which containers find each other by name, as those of a Compose project do. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """A sequence of numbers, written as Slurm writes an array's: ``1-9:2,20`` is 1, 3, 5, 7, 9, 20. PURE."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from functools import lru_cache

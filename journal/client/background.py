@@ -1,7 +1,5 @@
 """Background tasks of a client, whose lifetime is a ``with`` block in the application, or one call."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """What ``transact`` needs of a client, so that one implementation serves trio, asyncio and threads."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 

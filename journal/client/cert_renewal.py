@@ -1,7 +1,5 @@
 """Renewal of a running process's certificate and trusted CAs. Only new connections use the new ones."""
 
-from __future__ import annotations
-
 import logging
 import random
 import time

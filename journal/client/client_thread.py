@@ -6,8 +6,6 @@ block that the parent entered does nothing. During a fork, client threads pause 
 the child inherits no lock that one of them held, such as OpenSSL's or an import lock.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

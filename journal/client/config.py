@@ -1,7 +1,5 @@
 """Client settings and their validation."""
 
-from __future__ import annotations
-
 from dataclasses import field, fields
 
 from journal.limits import Limits

@@ -1,7 +1,5 @@
 """Client-side exceptions, in addition to those of ``journal.errors``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 

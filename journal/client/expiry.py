@@ -4,8 +4,6 @@ A lease for each put would soon use up the cluster's ``FOLD_LEASES_MAX``, becaus
 end its lease. So a key's deadline is rounded up, by at most ``1 / STEPS_PER_TTL`` of its TTL.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Mapping
 

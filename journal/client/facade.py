@@ -5,8 +5,6 @@ class that it is called on decides whether it blocks or is awaited. Only context
 written out in those two modules, because their syntax differs (``with`` and ``async with``).
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine

@@ -4,8 +4,6 @@ The fences are in a context variable, so a task that starts in the block inherit
 the block has ended. Its writes are then rejected, as a paused holder's are.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -7,8 +7,6 @@ request is sent after every get in it has started, so each result is as fresh as
 A queued get needs neither a task nor a timer: the requests ahead of it time out before it does.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence

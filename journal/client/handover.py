@@ -5,8 +5,6 @@ A call is one hand-over to the client's thread and one back, and concurrent call
 and their response wakes the caller.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import copy_context

@@ -1,7 +1,5 @@
 """Creation of join tokens, for operators and for schedulers that start machines."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable

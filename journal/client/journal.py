@@ -11,8 +11,6 @@ keep-alives, replicas) live in the one nursery that ``connect`` opens and closes
 lazily, on the first request, so it can be opened before the journal is up.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Leader-only requests other than offers: keep-alives, compaction, leadership transfer."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

@@ -13,8 +13,6 @@ A held lease is in one of three states. Only the last is confirmed by the journa
   that it guards is gone (``tied_to``); in that last case it is still revoked.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterator

@@ -8,8 +8,6 @@ under a deposed leader. So a refusal is final only if each earlier attempt was n
 a slot that is chosen by now.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from contextlib import suppress

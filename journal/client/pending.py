@@ -1,7 +1,5 @@
 """The submitter's records: offers without a verdict, their callers, and the messages that carry them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

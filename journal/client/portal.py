@@ -5,8 +5,6 @@ For ``journal.sync`` it blocks the thread, so those coroutines never suspend, an
 step.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from abc import ABC, abstractmethod

@@ -4,8 +4,6 @@ A key's first change in a message takes its previous value from a read at the re
 commits, and each later change from the change before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from journal.client.reads import Reads

@@ -9,8 +9,6 @@ on the nodes; a renewal's response signals when the members or the CAs have chan
 Behind a load balancer, renewals and tails may reach different nodes, so tails work as for any other client.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

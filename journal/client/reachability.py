@@ -6,8 +6,6 @@ such a response, or after a failover to another node. An election does not count
 ``PROBE_TIMEOUT_S`` is longer.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

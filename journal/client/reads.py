@@ -6,8 +6,6 @@ that is too old is discarded and the read retried. Reads at an explicit revision
 since they read the past on purpose.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Awaitable, Callable, Sequence

@@ -14,8 +14,6 @@ function calls. To read your own write, wait for its revision first:
         replica.get(b"config/colour").value
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import threading

@@ -22,8 +22,6 @@ down) helps the others, and so that a struggling cluster receives few requests:
 The router also tracks ``seen``, the highest revision in any response, so that ``reads`` can be monotonic.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import random

@@ -1,7 +1,5 @@
 """An alternative to ``trio.run`` that needs no separate gRPC thread."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -6,8 +6,6 @@ holds what the journal acknowledges in about a second. Slow disks and long round
 message, and a smaller window would not help there, so the target latency allows for them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 WINDOW_BYTES_MIN: Final = 256 * 1024

@@ -4,8 +4,6 @@ All parts come from one read view on one node, so a download cannot resume on an
 idempotent, and is retried a few times; after that, the caller must start again.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 import trio

@@ -3,8 +3,6 @@
 On a slow link that delay can exceed a lease's TTL. The spare is opened when a renewal is late, and then kept.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -32,8 +32,6 @@ timer. The offers of one round form one message, and so do those that arrive whi
 are in flight (natural batching).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import re

@@ -16,8 +16,6 @@ for ``tail_idle_check_s`` reads the journal's current revision, and leaves a nod
 it. A quiet client detects both by other means (``journal.client.quiet``).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import deque

@@ -7,8 +7,6 @@ read must confirm it, or it is repeated. A function therefore skips the barrier 
 This runs in the application's task or thread, and waits only through its ``Caller``.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Hashable, Set
 from functools import partial

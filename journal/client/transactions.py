@@ -4,8 +4,6 @@ The keys and ranges that were read become the conditions of the offer that commi
 ``journal.client.transacting`` runs the function, and runs it again after a conflict.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -8,8 +8,6 @@ Turns only save work. The journal still validates every offer, so a line that ha
 its holder may be waiting for an unreachable journal, or for one of the transactions behind it.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable, Set

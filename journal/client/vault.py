@@ -1,7 +1,5 @@
 """Routing of encrypt and decrypt requests to a node that has the encryption keys."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from journal.client.router import Router

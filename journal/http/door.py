@@ -1,7 +1,5 @@
 """TLS and plaintext on one port: the first byte of a connection selects between them."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """HTTP requests and responses, independent of the server. PURE."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import field

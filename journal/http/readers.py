@@ -1,7 +1,5 @@
 """Restricts monitoring pages to those who may read the cluster's records. Probes stay open."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 

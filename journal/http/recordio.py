@@ -1,7 +1,5 @@
 """RecordIO, the framing of Mesos event streams: a length, a line feed, and that many bytes. PURE."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

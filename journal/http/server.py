@@ -9,8 +9,6 @@ Clients' resource use is bounded (``Limits``). An error on one connection closes
 One port serves both TLS and plaintext (``door``).
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace

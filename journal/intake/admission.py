@@ -27,8 +27,6 @@ The early check is the "optimistic certification" of Omega and Meld, run in adva
 second run, in the fold, is authoritative.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import field, replace

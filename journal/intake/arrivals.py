@@ -5,8 +5,6 @@ mutations, and many may arrive at once. So large batches, those over the work bu
 iteration, and all that arrive after them are queued here and validated incrementally in later iterations.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final

@@ -8,8 +8,6 @@ A checked offer returns to the *back* of the queue, so that many of them cannot 
 stays set aside until the offer has reached the front, because that client's later offers may be ahead of it.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 

@@ -12,8 +12,6 @@ The placeholder is a future revision. If a test fails, the offer is proposed unc
 it. The early check never rejects it: another attempt may have passed.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, NamedTuple

@@ -8,8 +8,6 @@ The check ignores this node's configured limits, so that differently configured 
 The decoded form is cached for the fold, so that each entry is decoded only once.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import fields

@@ -9,8 +9,6 @@ The window is the number of bytes committed in the last few seconds, which bound
 client's ``SendWindow`` tracks latency instead. Here that would mislead: one entry can be half of the load.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections import deque

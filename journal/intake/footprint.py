@@ -10,8 +10,6 @@ pass. It proposes a stand-in with the offer's id and a condition that never hold
 rejects that and records the verdict, so the id is decided exactly once; ``explained`` restores the reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import field
 from itertools import chain

@@ -5,8 +5,6 @@ fold trusts whatever passes. Nearly all offers take the fast path, ``plain.check
 each. The rest go through ``_check_offer``, which names the invalid field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import isfinite
 from typing import Any, Final

@@ -16,8 +16,6 @@ briefly if the next proposal is likely to make it needless, which saves every no
 iteration. That delays only readers at followers, and only while writes follow each other closely.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

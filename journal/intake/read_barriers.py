@@ -7,8 +7,6 @@ revision R" waits only for the fold. The number of reads is bounded by ``reads_i
 at its deadline unless a long local fold is in progress.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -19,8 +19,6 @@ The log then lacks the client's offer. A last condition that always holds, the *
 which a retry is recognized (``node.requests.duplicates``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from hashlib import sha256

@@ -5,8 +5,6 @@ keys urgent. Offers that write only those are charged to an allowance, a small p
 Nothing else can spend it, and each compaction renews it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

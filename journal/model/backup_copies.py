@@ -1,7 +1,5 @@
 """The records of backups that are stored on machines without a node. PURE."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ is within ``SKEW_MAX_S`` of it, and the journal's time otherwise. A single node 
 process itself: then the clock that did not jump wins, and a process that has just started cannot decide.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable
 from typing import NamedTuple
 

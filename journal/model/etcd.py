@@ -1,7 +1,5 @@
 """The layout of etcd's state in the journal, for etcd's API and for the rules on applications. PURE."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

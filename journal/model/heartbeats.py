@@ -4,8 +4,6 @@ A heartbeat is sent in a Status request and kept only in the node's memory. It i
 no commit and needs no leader and no free disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ The record is one JSON object under ``KEY``, so it is replicated, backed up and 
 with a limit of their own: history is never removed without the operator's consent.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The record of each server of ``synod machine``, at ``synod/machine/NAME``. PURE."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from contextlib import suppress

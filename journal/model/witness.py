@@ -22,8 +22,6 @@ node which cluster the client expects, and a node of another cluster refuses. Be
 doing anything, an offer with an unknown outcome is never decided by two clusters.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Neither hook affects a verdict, so nodes need not agree on them.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from journal.versions import Record

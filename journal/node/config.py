@@ -1,7 +1,5 @@
 """A node's settings, and its injected dependencies, which the simulator replaces."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import field
 

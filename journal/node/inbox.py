@@ -1,7 +1,5 @@
 """Queue of peer messages, dispatched in arrival order, a bounded number per event-loop iteration."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

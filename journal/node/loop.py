@@ -18,8 +18,6 @@ because the entry is durable on a quorum and the fold is deterministic. Storage 
 so on disk the applied slot is never ahead of the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 

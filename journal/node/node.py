@@ -10,8 +10,6 @@ leader (``Forwarder``) instead of raising ``NotLeader``, and any error that the 
 callback.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from functools import partial

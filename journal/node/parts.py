@@ -1,7 +1,5 @@
 """The components of a node, and their wiring."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Collects the facts for a node's status and alarms. The rules for alarms are in ``journal.status``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from journal.node.membership.connectivity import diagnose_connectivity

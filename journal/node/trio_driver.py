@@ -9,8 +9,6 @@ callback and schedules another turn.
 thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 

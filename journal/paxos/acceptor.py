@@ -16,8 +16,6 @@ for ``Phase1`` to use. Reporting the slot as empty could let a second value be c
 retransmission at the same ballot, or learns the chosen value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from journal.errors import ProtocolViolation

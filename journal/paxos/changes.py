@@ -10,8 +10,6 @@ A node joins as a learner, is promoted once it has caught up, and leaves by bein
 to another address keeps its identity. Quorums depend only on node ids, so a move does not affect them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from journal.paxos.membership import Member, Membership

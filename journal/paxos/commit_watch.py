@@ -5,8 +5,6 @@ commits, but clients time out, and it cannot know that the unreachable voters wo
 keep requesting pre-votes, so a follower that observes slow commits grants them.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

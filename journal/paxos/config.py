@@ -1,7 +1,5 @@
 """The Paxos core's settings, the state that it recovers at startup, and its status types. PURE."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final, NamedTuple
 

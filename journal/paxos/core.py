@@ -25,8 +25,6 @@ own promise is durable before its Prepare is sent, and all its other messages at
 responses to the Prepare. After a crash it reads the promise from disk and picks a higher ballot.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace

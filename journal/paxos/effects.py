@@ -20,8 +20,6 @@ If the writes cannot be made durable, the node must stop without sending any of 
 In production, ``NodeLoop.drain`` and ``journal.node.disk.writer`` implement this contract.
 """
 
-from __future__ import annotations
-
 from dataclasses import field
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@ from the leader, cannot disrupt it (Ongaro, "Consensus: bridging theory and prac
 collects the promises for a ballot.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from math import inf

@@ -28,8 +28,6 @@ leader's chosen prefix reaches f, and none proposes beyond f - 1 + ``window_slot
 apply. The fence ends at that slot. Raft needs only one no-op because it truncates conflicting entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import field
 from math import inf

@@ -17,8 +17,6 @@ ballot. It follows that a record accepted at or above the ballot of a learned on
 is safe to keep the higher of the two ballots, and an acceptor never has to lower a ballot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from journal.errors import ProtocolViolation

@@ -10,8 +10,6 @@ Rejected alternative: Raft's rule that the latest configuration in the log appli
 to slots that are not yet chosen, so a slot's quorum would depend on which node counts the votes, and when.
 """
 
-from __future__ import annotations
-
 from dataclasses import field
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Looks up the membership that governs each slot. ``membership.py`` says when one takes effect. PURE."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 

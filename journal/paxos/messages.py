@@ -7,8 +7,6 @@ Voting and heartbeat messages carry the ballot that they belong to. Requests mar
 PreVote, Learn and ReadIndex) commit neither side to anything.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from journal.errors import JournalError

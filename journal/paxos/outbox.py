@@ -4,8 +4,6 @@ Only the outbox writes to ``Effects``, so it decides which messages wait for the
 batched: one ``Accepted`` covers all slots accepted at a ballot since the last drain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from journal.paxos.effects import NO_EFFECTS, Effects, ReadReady, SendEntries

@@ -5,8 +5,6 @@ voters of the membership that governs the slot, and responses from other nodes a
 ``tests/journal/paxos/test_quorum.py`` checks these functions against naive reference implementations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from journal.types import NodeId

@@ -20,8 +20,6 @@ So a probe's quorum is counted in the membership that governs slot r + 1. Acknow
 promise is durable before it is sent, so a restarted node rejects the probe too. No clock is involved.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Mapping

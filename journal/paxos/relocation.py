@@ -9,8 +9,6 @@ Rejected alternative: overwriting the addresses in the journal. Chosen entries a
 have to rewrite the same entries identically, and a node that missed this would bring the old addresses back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from journal.paxos.membership import Member, Membership

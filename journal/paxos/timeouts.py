@@ -5,8 +5,6 @@ them over a slow link, and a timeout for a vote allows for fsyncs as slow as thi
 backoff covers anything slower. None of this affects safety.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 

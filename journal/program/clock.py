@@ -6,8 +6,6 @@ confirm it. ``journal.model.clocks`` has the rule. The requests for the nodes' t
 heartbeat.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING

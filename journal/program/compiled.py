@@ -5,8 +5,6 @@ the node would decide offers by different rules than its peers. So ``setup.py`` 
 that it compiles, and a node verifies it before starting.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from importlib.machinery import ExtensionFileLoader
 from pathlib import Path

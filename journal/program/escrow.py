@@ -4,8 +4,6 @@ The leader stores them again whenever they or the recovery key change. Rotations
 a new key, so no snapshot has a value or a certificate whose key it lacks.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -7,8 +7,6 @@ directory. One that was closed once, such as by an identity, never opens again b
 Likewise, such a node on loopback keeps serving all users of its machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path

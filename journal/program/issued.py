@@ -6,8 +6,6 @@ The node records them, so that they are listed, can be revoked by name, and are 
 After a restore it marks the old cluster's certificates, which are refused.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from contextlib import suppress

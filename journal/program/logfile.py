@@ -3,8 +3,6 @@
 The process rotates the file itself: under ``synod up --detach`` nothing else is running that could.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Mapping, Sequence

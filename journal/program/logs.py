@@ -5,8 +5,6 @@ Events have short fixed names (``leader.elected``), and variable data goes in fi
 its reason in a field; a traceback in a log means a bug in Synod.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

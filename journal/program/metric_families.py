@@ -3,8 +3,6 @@
 A metric's name is ``synod_``, then the quantity, then its unit. Counters add ``_total``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from prometheus_client import CollectorRegistry, GCCollector, ProcessCollector

@@ -7,8 +7,6 @@ registers its own metrics and readiness checks.
 journal. ``/readyz`` reports what the process is waiting for.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -5,8 +5,6 @@ counters add ``_total``. ``make reference`` lists all of them in ``docs/referenc
 compares that table with what is served.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """A node's TLS identity: locating, checking and renewing its certificate."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node's startup options, and the configuration derived from them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field
 from datetime import timedelta

@@ -3,8 +3,6 @@
 Those are compiled against old kernel headers; the kernel that they run on has the calls (Linux 5.3).
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tells whether a backup's place would outlive the cluster's servers."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Collection, Iterable

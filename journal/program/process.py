@@ -1,7 +1,5 @@
 """Helpers for long-running processes: signals, memory and exception groups."""
 
-from __future__ import annotations
-
 import gc
 import signal
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Records the snapshots that readers have fetched to other machines, since a reader cannot write."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

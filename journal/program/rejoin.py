@@ -1,7 +1,5 @@
 """Rejoin of a node that lost its data: saves the plan, moves old files aside, and changes the membership."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Sequence

@@ -12,8 +12,6 @@ is lost too, a new one picks a new id, and removes the member at the node's addr
 Removing first costs no availability: three voters with one lost need both others, just as two voters do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any

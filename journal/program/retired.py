@@ -5,8 +5,6 @@ delete a revocation is permission to undo one. A single clock that is far ahead 
 the time used is one that a majority of the voters has reached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING

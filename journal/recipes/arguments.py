@@ -1,7 +1,5 @@
 """Checks of the arguments that several recipes take. PURE."""
 
-from __future__ import annotations
-
 from journal.errors import InvalidRequest
 
 

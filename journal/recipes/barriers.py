@@ -1,7 +1,5 @@
 """Barriers, double barriers, and waiting for a condition on a key."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress

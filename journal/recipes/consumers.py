@@ -4,8 +4,6 @@ The application's function runs in the caller's task or thread, so the loop does
 the three clients, which with ``journal.sync`` never suspends. ``cursors`` describes what is stored.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -6,8 +6,6 @@ follows. A put of ``NAME/consumer.wake`` asks the consumer to store its cursor. 
 to such keys, whatever their name, so two consumers cannot keep each other busy.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 

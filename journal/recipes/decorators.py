@@ -3,8 +3,6 @@
 A recipe is written once, for the trio client. With the other two, it runs in the client's thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from functools import wraps

@@ -1,7 +1,5 @@
 """Locks, leader election and semaphores."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 

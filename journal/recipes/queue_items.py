@@ -15,8 +15,6 @@ Items with the same delay are adjacent, and become due in order. A search theref
 item of each delay, however many are behind it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

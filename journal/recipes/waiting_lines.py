@@ -10,8 +10,6 @@ id. A place's id has a suffix that names its recipe, so that a lock and a queue 
 block each other. Data of 0.3.0.dev0 and before: a place without a suffix counts for every recipe.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress

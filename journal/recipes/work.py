@@ -1,7 +1,5 @@
 """Work queues and counters. ``queue_items`` describes how a queue is stored."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Coroutine, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -12,8 +12,6 @@ by ``Scrub``, which slowly rereads everything. The response depends on the recor
 * The node's identity, or both records of an accepted value: the node stops and must be replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

@@ -9,8 +9,6 @@ A corrupt record is never served, and nothing else waits for its repair. The cor
 folded prefix (``paxos.acceptor``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from journal.paxos.effects import Effects

@@ -20,8 +20,6 @@ peer that knows a later position counts its vote. The leader's heartbeats spread
 members store them on disk. ``docs/concepts/safety.md`` describes the remaining risk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from journal.errors import RecordDamaged

@@ -12,8 +12,6 @@ The ``REBUILD`` marker is fsynced before anything is deleted, and removed in the
 between, the next start finds it and restarts the rebuild.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 import msgpack

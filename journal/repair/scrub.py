@@ -25,8 +25,6 @@ last compaction or in the last ``FOLD_RECENT_BYTES_MAX`` of changes. The other i
 is accepted but not yet folded. ``docs/concepts/safety.md`` describes what detects these.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -20,8 +20,6 @@ can watch. It relies on trio's private attributes, so it is used only if all of 
 otherwise standard guest mode runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -4,8 +4,6 @@ A transport's connection (``CallConnection``) delivers requests and writes respo
 (``CallDispatcher``) chooses the handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Protocol

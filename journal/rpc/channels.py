@@ -1,7 +1,5 @@
 """grpcio's channel and server options, and related transport constants, each with its rationale."""
 
-from __future__ import annotations
-
 import socket
 
 Options = list[tuple[str, int | str]]

@@ -3,8 +3,6 @@
 Offers from Synod's own client bypass this: they travel packed, in their stored form (``journal.offers``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

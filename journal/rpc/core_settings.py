@@ -4,8 +4,6 @@ A program that imports ``grpc`` before this package keeps the core's defaults, a
 already set are left alone. Either case only costs performance.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import MutableMapping

@@ -6,8 +6,6 @@ would wake trio's scheduler eight times for a single offer on three nodes, and e
 two more thread queues (docs/concepts/decisions.md has the cost).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import queue

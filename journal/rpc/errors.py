@@ -6,8 +6,6 @@ in other languages read. Both directions use ``TABLE``, so Synod's client catche
 exception that the node raised, with the same fields.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from enum import IntEnum

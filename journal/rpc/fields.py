@@ -1,7 +1,5 @@
 """Protobuf's numeric fields, for the messages that are encoded by hand."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -3,8 +3,6 @@
 grpcio's channels do not fall back to plaintext, and keep the certificate that they were created with.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable, Iterator

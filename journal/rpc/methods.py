@@ -5,8 +5,6 @@ method and a minimum grpcio version on every program. A test compares it with th
 in ``protos/``, so it cannot drift.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message

@@ -8,8 +8,6 @@ that arrive before that are valid, since all releases run the same Paxos.
 Nothing is stored, so a node is accepted again once it is upgraded.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from journal.connection import NotSent

@@ -1,7 +1,5 @@
 """A client's choice between plaintext and TLS. Without an identity, no TLS module is imported."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, NamedTuple, TypedDict
 

@@ -5,8 +5,6 @@ the connection without sending it, which the client would mistake for a node shu
 handshake first reports "want read", which makes them flush the alert. It fails at the next read or timeout.
 """
 
-from __future__ import annotations
-
 import ssl
 
 

@@ -4,8 +4,6 @@ It is separate from the process's main log, and records who did what and from wh
 in it, since the journal itself records who offered each.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

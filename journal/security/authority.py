@@ -1,7 +1,5 @@
 """The cluster's certificate authority (CA). Its private key is stored only on the nodes' disks."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import time

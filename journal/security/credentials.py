@@ -9,8 +9,6 @@ The files are reloaded when they change, so a renewed certificate is used from t
 a restart.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from enum import StrEnum

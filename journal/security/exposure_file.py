@@ -1,7 +1,5 @@
 """The file that records whether a data directory may serve the network without an identity."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

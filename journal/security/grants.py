@@ -5,8 +5,6 @@ a renewal copies it, and it reaches the leader with every forwarded call. A reco
 ``synod ca issue`` unable to work offline, and a lagging node with an outdated grant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import lru_cache

@@ -7,8 +7,6 @@ offered it, and no caller can offer under another's client id or revoke another'
 An application's identity ends in ``?GRANT`` (``grants``).
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from enum import StrEnum

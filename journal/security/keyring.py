@@ -8,8 +8,6 @@
 ====================  ===================================================================================
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Certificate lifetimes: when to renew, and when to warn that renewal is overdue. PURE."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 RENEWED_AT: Final = (0.5, 0.8)

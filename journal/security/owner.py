@@ -1,7 +1,5 @@
 """Who may call without an identity or a key: the process's own user, or root, over loopback."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterable

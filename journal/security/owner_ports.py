@@ -4,8 +4,6 @@ A balancer's proxy may run as the owner or as root, and its clients would count 
 in the abstract namespace of Unix sockets, which belongs to the network and ends with its process.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -5,8 +5,6 @@ supplies the policy (Synod's is ``cluster/access/policy.py``). Without a policy,
 and everything else is allowed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple, Protocol

@@ -10,8 +10,6 @@
 Values are JSON, to be human-readable.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

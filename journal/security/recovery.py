@@ -11,8 +11,6 @@ it was made, and neither a snapshot nor a reader of the journal can decrypt them
 ==================================  ===========================================================
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Sequence

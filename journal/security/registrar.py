@@ -1,7 +1,5 @@
 """Issuance of certificates, with the CA keys on this node's disk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import timedelta

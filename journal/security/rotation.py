@@ -8,8 +8,6 @@
 The current step is recorded in the journal, so any leader can continue the rotation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from journal.security.identity import Role

@@ -7,8 +7,6 @@ Only an open, connected socket has a user. The kernel reports uid 0 for one that
 a listener when no connection matches.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

@@ -4,8 +4,6 @@ The holder first verifies the cluster's CA against the fingerprint, and only the
 valid once. The cluster stores only the secret's hash.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -10,8 +10,6 @@ A ciphertext is bound to its record's key: copied to another key, it does not de
     01 | length of ID | ID | 12-byte nonce | AES-256-GCM ciphertext and tag (associated data: record's key)
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -14,8 +14,6 @@ votes, but folds nothing and starts no election, and readers see the old state. 
 a bad checksum) the staged records are discarded and the transfer restarts, from another peer if possible.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from typing import Protocol

@@ -12,8 +12,6 @@ record holds the ``Phase``, which determines what happens after a restart:
 * ``CLEARING``: the staged records are no longer needed. Delete them.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from itertools import islice

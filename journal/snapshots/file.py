@@ -3,8 +3,6 @@
 They contain the whole journal, so they are readable only by their owner from the moment of creation.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -10,8 +10,6 @@
 A block is the payload length (4 bytes), the CRC-32 of kind and payload (4), the kind (1), and the payload.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import BinaryIO, Final, NamedTuple

@@ -11,8 +11,6 @@ because a log record at or below the applied slot is trusted to be the chosen on
 keeps the promise, and the values accepted above that slot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -5,8 +5,6 @@ hard-link LevelDB's immutable tables if possible. So a node can still be started
 ``survivors`` has the rules for combining the directories.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """A small file in a restored data directory that records which cluster the data came from."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import NamedTuple

@@ -5,8 +5,6 @@ keep their on-disk checksum (``storage.records``), so corruption is detected end
 packed bytes of all records, so it does not depend on chunk boundaries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from struct import Struct

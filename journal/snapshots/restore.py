@@ -28,8 +28,6 @@ restore may have counted from 1970 before: revisions would then fall. That is so
 the machine shows such a restore, and for every backup that 1.0 wrote, because 1.0 may have restored it since.
 """
 
-from __future__ import annotations
-
 import secrets
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping

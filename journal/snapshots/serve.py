@@ -5,8 +5,6 @@ overwritten records. The requester picks the view's id, so a retry finds the sam
 consistent. The number of views is limited and idle ones are closed; their requester must then start again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from struct import Struct

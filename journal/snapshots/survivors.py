@@ -10,8 +10,6 @@ and the rule above yields the chosen value of every chosen slot. If the lost nod
 have chosen values that cannot be recovered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from journal.paxos.membership import Membership

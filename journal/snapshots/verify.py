@@ -14,8 +14,6 @@ The checks, and what each detects:
 It only reads. A data directory must not be in use.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import field

@@ -4,8 +4,6 @@
 If any mutation fails, the offer has no effect. Each mutation sees the effects of the earlier ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ checks before it spends a slot (``doomed``), and rejects only on conditions that
 state's current and compaction revisions are passed as arguments.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice

@@ -9,8 +9,6 @@ stored and recovered with the rest of the span. Once it is long, the span is cop
 compaction of the first of these changes, because the old value may be a secret that has to leave the disk.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -8,8 +8,6 @@ neighbors are merged later. A range that fills up is cut at one of the next dele
 assumed to hold half. Two ranges may share a bound. That key belongs to the second.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from heapq import nlargest
 from itertools import pairwise

@@ -19,8 +19,6 @@ Control" (1981), section 4, with the log order as the serial order; incremental 
 in Schwarzkopf et al., "Omega" (2013), section 3.4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 

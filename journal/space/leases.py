@@ -4,8 +4,6 @@ A lease ends only through an offer (``LeaseRevoke``); the fold never reads a clo
 a TTL has expired and proposes the revocation; the fold determines which keys are deleted.
 """
 
-from __future__ import annotations
-
 from journal.storage import Write
 from journal.storage.records import BINDING, LEASE, NUMBER, number_key, with_checksum
 from journal.util.dicts import shrink

@@ -21,8 +21,6 @@ or damaged, all keys become one unlisted span, which is reindexed in the backgro
 can be interrupted at any point, and until it ends reads are only slower.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -8,8 +8,6 @@ An offer can modify one large value a thousand times, and each result is part of
 is decoded only once (``Fields``), and for each result only the changed field is packed again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from math import isfinite
 from typing import Any, Final

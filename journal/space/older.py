@@ -16,8 +16,6 @@ no later page refers to an earlier version (``Slots.trim_step``). That is at mos
 the start of history.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge

@@ -3,8 +3,6 @@
 One offer can contain hundreds of overlapping ranges. Tracking them lets each key be examined only once.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from typing import Final

@@ -4,8 +4,6 @@ Used by ``attempt``. An offer can contain hundreds of overlapping ranges. Each k
 the offer's own changes to it are tracked here.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from itertools import islice
 

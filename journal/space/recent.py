@@ -16,8 +16,6 @@ revision. Until the other nodes' ``floor`` passes that revision, all nodes cover
 rejected. From then on they are equal again, because the sizes of earlier slots never evict a later one.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections import deque

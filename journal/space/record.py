@@ -3,8 +3,6 @@
 The *trail* lists revisions of the key's earlier versions, as skip-list pointers into history (``versions``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct, unpack_from
 from typing import Final

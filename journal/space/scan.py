@@ -7,8 +7,6 @@ keys were deleted, the index of live keys (``live``) lists the others, which com
 A backward scan takes the same steps from the other end of the range.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final

@@ -30,8 +30,6 @@ Each batch has one record, under (client, slot, batch), with its verdicts and th
 Records are deleted as the session's floor passes them; the newest is kept.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Sequence

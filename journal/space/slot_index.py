@@ -1,7 +1,5 @@
 """An index from revisions to slots, over a run of consecutive slots. PURE."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 

@@ -5,8 +5,6 @@ identically. Both are retained for the slots from ``first`` on; ``trim_step`` de
 reader needs them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from functools import lru_cache

@@ -6,8 +6,6 @@ becomes listed: it holds its live keys, so that reading it needs no iterator. It
 tombstones are (``dead_ranges``), so that a read of the past iterates only those that it needs.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

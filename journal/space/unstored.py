@@ -22,8 +22,6 @@ entries of those slots, so ``Slots.trim_step`` retains them regardless of compac
 counts the pages, so that a missing one is detected.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -22,8 +22,6 @@ storage, which temporarily has an outdated version of some keys (``unstored``). 
 (``Stored``), because the fold creates one for every mutation.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence

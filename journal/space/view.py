@@ -5,8 +5,6 @@ work. In the second case it is folded on an overlay (``Overlay``), so its partia
 the slot itself. All its changes are published to the key space together at the end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -5,8 +5,6 @@ client requests, and large work is split into steps using these estimates. The u
 put (``plain``): 1.5 us to validate, 5 to 10 us to fold. The figures were measured and may be approximate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from typing import Any, Final
 

@@ -13,8 +13,6 @@ are the only places where the node uses threads.
 * ``ballast``, ``sizing``, ``usage``: disk space management.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 

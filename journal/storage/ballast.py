@@ -4,8 +4,6 @@ LevelDB must write in order to open a database or to free space. Another program
 use up a reserve that is merely left free, but not this file. It holds no data and is safe to delete.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

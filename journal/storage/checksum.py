@@ -4,8 +4,6 @@ ISA-L computes it with the CPU's carry-less multiplication: 70 ns instead of 200
 0.8 µs instead of 9.9 for 40 KB. If ISA-L is unavailable, zlib is used, with identical results.
 """
 
-from __future__ import annotations
-
 try:
     from isal.isal_zlib import crc32
 except ImportError:

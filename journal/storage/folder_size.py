@@ -4,8 +4,6 @@ A node measures its directory every second, and each gigabyte of history is 500 
 table never changes, so its size is remembered, and the directory is listed only if its entries have changed.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -7,8 +7,6 @@ is scanned before it is opened. Trailing zeros are normal after a crash; ``mark`
 synced data.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from struct import Struct
 from typing import Final

@@ -10,8 +10,6 @@
   a member list given at a later start does not change it.
 """
 
-from __future__ import annotations
-
 import secrets
 from contextlib import suppress
 from dataclasses import replace

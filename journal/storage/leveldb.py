@@ -25,8 +25,6 @@ A write to a full disk fails like any other, but raises ``DiskFull``. Reopening 
 after a crash, and ``ballast`` provides the space for it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

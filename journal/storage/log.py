@@ -22,8 +22,6 @@ A corrupt value in a chosen and folded slot affects only the log. It is never se
 it from a peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import NamedTuple

@@ -13,8 +13,6 @@ before a power loss (the kernel's writeback delay, at most about 30 s). If the m
 corrupt, the data is assumed to be complete.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from struct import Struct

@@ -6,8 +6,6 @@ ones. (The OS may or may not have written those, but ``leveldb`` never keeps a l
 earlier ones.)
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from weakref import WeakSet
 

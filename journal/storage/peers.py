@@ -5,8 +5,6 @@ different one under the same node id has a new directory, so it has lost its pro
 to this node and not part of a snapshot.
 """
 
-from __future__ import annotations
-
 from journal.errors import RecordDamaged
 from journal.storage import Storage, Write
 from journal.storage.records import (

@@ -4,8 +4,6 @@ A *position* is a process start's random id and a count of synced batches. A nod
 starts and each member's known positions (``journal.repair.old_copies``). Snapshots do not include them.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 
 from journal.errors import RecordDamaged

@@ -48,8 +48,6 @@ corrupt or lost record never erases the fact that the node promised or accepted.
 which other nodes have. See ``log``.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -4,8 +4,6 @@ It is human-readable JSON. It is not deleted once the journal has the new addres
 journal that the override has ended.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

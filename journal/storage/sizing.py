@@ -3,8 +3,6 @@
 The largest sizes suit a disk of several gigabytes. They would fill a smaller disk, so they scale down.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -3,8 +3,6 @@
 It is written in the same batch as the changes that it describes, so storage is always consistent with it.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple, Protocol
 
 import msgpack

@@ -4,8 +4,6 @@ The log and older versions are stored in age order, so the size of a key range i
 history. This needs no accounting on the write path, and no state that a restart would lose.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final, Protocol

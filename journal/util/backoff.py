@@ -1,7 +1,5 @@
 """Delays between retries. PURE."""
 
-from __future__ import annotations
-
 from random import Random
 
 DOUBLINGS_MAX = 64

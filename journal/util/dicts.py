@@ -1,7 +1,5 @@
 """Helpers for dicts. PURE."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ variants (``http://10.0.0.1:7401``; spaces or semicolons as separators) and reje
 immediately, because a malformed address would otherwise be retried until the timeout.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any

@@ -5,8 +5,6 @@ missing permission would then pass for lost data, which a program replaces. The 
 ``OSError`` instead.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -4,8 +4,6 @@ The standard one compiles all methods at import, though a process uses few of ou
 fields' annotations, so quote one that names a lazy import.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from types import SimpleNamespace

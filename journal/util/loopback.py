@@ -1,7 +1,5 @@
 """Loopback addresses. PURE."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from journal.util.endpoints import host_of

@@ -1,7 +1,5 @@
 """Caches with a limit on the total size of their values. PURE."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections import OrderedDict
 from collections.abc import Callable

@@ -5,8 +5,6 @@ connection to a peer. So a part of the limit is reserved for the process itself,
 fixed share of the rest. The shares of one process add up to no more than 1 (docs/reference/operations.md).
 """
 
-from __future__ import annotations
-
 import resource
 from collections import OrderedDict
 from collections.abc import Callable

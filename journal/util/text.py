@@ -1,7 +1,5 @@
 """Decoding of user-supplied text, and its escaping for safe display in a terminal. PURE."""
 
-from __future__ import annotations
-
 import unicodedata
 
 _JOINERS = "\u200c\u200d"

@@ -4,8 +4,6 @@ grpcio has process-wide threads and state, and a forked child that uses what its
 crashes. So such a child uses the built-in HTTP/2.
 """
 
-from __future__ import annotations
-
 import os
 
 from journal.errors import InvalidRequest

@@ -1,7 +1,5 @@
 """Verifying the certificates of servers outside the cluster."""
 
-from __future__ import annotations
-
 import ssl
 
 

@@ -5,8 +5,6 @@ leaves unused. Every copy of the scheduler learns the same. After a restart, eac
 more until it declines.
 """
 
-from __future__ import annotations
-
 import random
 from collections import OrderedDict
 from dataclasses import field

@@ -5,8 +5,6 @@ always the one with room, a step avoids for a while an instance where several at
 Neither applies where that would leave the task no instance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.records.jobs import Attempt, Outcome, Step, Suspect

@@ -3,8 +3,6 @@
 It is a cache: a new one that is told of every source comes to the same requests.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import field

@@ -1,7 +1,5 @@
 """Deletes an ended job, a part at a time: one offer deletes a limited number of keys. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import accumulate, pairwise
 

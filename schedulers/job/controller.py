@@ -1,7 +1,5 @@
 """The job scheduler as a controller. Its keys are (cluster,), and each job is a part. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 

@@ -1,7 +1,5 @@
 """The planned changes to one job: its pending requests, and the single offer a round makes for it. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

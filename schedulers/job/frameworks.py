@@ -1,7 +1,5 @@
 """A Mesos framework's demand in a scheduling round: when it competes, and what to free capacity for. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.batch.sharing import FRAMEWORK_PRIORITY

@@ -1,7 +1,5 @@
 """Selects the steps of a large job that a round examines, so its cost barely depends on job size. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from cluster.records.jobs import PLAIN_STEPS_MAX, Step

@@ -5,8 +5,6 @@ two copies of the scheduler never both make room for the same task. Those of ``r
 job's offer instead.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import field

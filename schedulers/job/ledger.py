@@ -1,7 +1,5 @@
 """Accounts for the capacity, quota and share that a scheduling round has allocated so far. PURE."""
 
-from __future__ import annotations
-
 import copy
 import random
 from collections import Counter

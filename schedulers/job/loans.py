@@ -3,8 +3,6 @@
 If it were kept idle, team-mates would wait for hours beside idle machines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cluster.records.shares import Amounts, Quota

@@ -9,8 +9,6 @@ scheduler never offer the same ports, or more than the limits allow.
 An allocator outside the round would race with it for all room that becomes free, and shares would not hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import field
 from itertools import chain, groupby, islice

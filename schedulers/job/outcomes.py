@@ -4,8 +4,6 @@ Why the scheduler stopped a task is kept in that task's stop code and reason. Pe
 any reason, but not these codes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

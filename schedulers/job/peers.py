@@ -1,7 +1,5 @@
 """Groups preemptible running tasks so that one preemption decision holds for a whole group. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import field

@@ -1,7 +1,5 @@
 """Pending requests (tasks that are ready to start) and their sources. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import field, replace

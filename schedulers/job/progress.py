@@ -1,7 +1,5 @@
 """Brings a job up to date with its tasks: outcomes, retries, stops, skipped steps, its end. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

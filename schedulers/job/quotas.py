@@ -6,8 +6,6 @@ the task. The charge is a record of its own, so it is found here, and refunded o
 An agent may not write charges, so a task that it takes in after a restore is charged here, and refunded here.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -9,8 +9,6 @@ Unlike a queue at the agent, this keeps claims exact and leaves no task stuck be
 ordinary records, so logs, secrets and stops need no second path, and no agent can charge a team.
 """
 
-from __future__ import annotations
-
 from cluster import offers
 from cluster.records import NetworkMode, TaskDefinition
 from cluster.records.jobs import Attempt, Outcome, Step

@@ -4,8 +4,6 @@ An offer gives way at once to work that ranks ahead of its framework, and to any
 framework is ranked as it was when it got the offer, without it: so it keeps what it was given in turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from math import inf
 

@@ -3,8 +3,6 @@
 Only amounts count: a task that waits for a port or for a constraint gets no room made.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace

@@ -1,7 +1,5 @@
 """One job scheduler round in one cluster: advances jobs, then allocates capacity in fair order. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -6,8 +6,6 @@ when its last task is placed, and its tasks are never retried. So does a RunTask
 tasks (``QueuedRun.task``). No run is preempted.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The service scheduler places them. This one leaves them the room that is theirs 
 for them; the offer that places a task releases its hold. Within its team, a service goes before every job.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Working copy of a job's step during a round: its sets of tasks, and their readiness. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import reduce

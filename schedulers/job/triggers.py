@@ -1,7 +1,5 @@
 """Prepares a stored job for submission when a schedule or an event rule starts it. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster.containers.confinement import tenant_refusal

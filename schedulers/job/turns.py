@@ -5,8 +5,6 @@ turns, task by task; then the highest ``Job.rank``; then the oldest. Within a jo
 running on an unreachable machine go last: the others must run in any case.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 This is computed when asked and never stored: it changes with every task that starts or stops.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Hashable, Iterable, Iterator
 from functools import cache, partial

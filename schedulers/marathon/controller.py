@@ -1,7 +1,5 @@
 """Marathon's deployments as a controller. Its keys are (cluster, kind, name). PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Applies a Marathon deployment's actions to services, and checks those services' readiness. PURE."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

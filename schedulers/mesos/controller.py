@@ -4,8 +4,6 @@ Its keys are (cluster, framework, what), so that a change of one offer costs no 
 (cluster,) for the tasks on lost instances.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 

@@ -5,8 +5,6 @@ the task cannot be given up together with that launch, as a job's is. It is give
 that the framework could get.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain

@@ -1,7 +1,5 @@
 """Framework maintenance: disconnection, removal, and the expiry of resource offers and filters. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import islice

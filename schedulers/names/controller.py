@@ -1,7 +1,5 @@
 """The controllers that keep ``names/`` in line with the state. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster import keys, offers

@@ -9,8 +9,6 @@ Setting aside is a shuffle that is written down only where it differs from the o
 sequence of the instances is never copied.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 

@@ -5,8 +5,6 @@ where nothing else fits, the offer that places its task rescinds the resource of
 large for the journal, offers just before it do.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -16,8 +16,6 @@ Ties are broken by a draw: that of an exponential clock, which goes on from wher
 candidate stays in its place, so that ``random`` stays uniform however often one was chosen.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Mapping, Sequence

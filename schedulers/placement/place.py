@@ -13,8 +13,6 @@ offer by offer. Under a capacity provider strategy, a task's pool is chosen firs
 * ``binpack`` by ``cpu`` or ``memory``: where least is left.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

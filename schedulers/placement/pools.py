@@ -5,8 +5,6 @@ If it is full, the next pool takes the task. Work under the cluster's default st
 room: it tries every pool, and then all other machines.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ of the group, and better than the zone's others. So a plan of n tasks is as good
 zone as among all. Any one attribute may stand for the zone.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence

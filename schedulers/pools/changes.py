@@ -1,7 +1,5 @@
 """Collects the planned changes to a pool, and builds the offer. PURE."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The pools of a cluster as a controller. Its keys are (cluster,). PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.controller import ALL, Context, Controller, Key, Result

@@ -1,7 +1,5 @@
 """The next step for the pools of one cluster. PURE."""
 
-from __future__ import annotations
-
 import random
 from math import inf
 

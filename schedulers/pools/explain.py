@@ -3,8 +3,6 @@
 This is computed when asked and never stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cluster.pools.providers import providers_of

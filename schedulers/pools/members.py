@@ -1,7 +1,5 @@
 """Counts the machines of a pool, and finds what blocks the removal of each one. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import cached_property
 from math import inf

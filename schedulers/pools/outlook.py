@@ -4,8 +4,6 @@ A machine whose tasks fit elsewhere is not needed. ECS counts every machine with
 onto spare machines, so a target below 100 would keep adding more.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Set
 from dataclasses import field, replace

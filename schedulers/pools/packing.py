@@ -7,8 +7,6 @@ It uses placement's own rules. Dividing CPU and memory by a machine's would misc
 gangs, and a task that fits no machine would grow the pool for ever.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import field, replace

@@ -1,7 +1,5 @@
 """Controller of ``synod scheduler --provider``. It imports its I/O shell only once it has a pool to serve."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 

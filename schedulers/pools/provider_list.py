@@ -3,8 +3,6 @@
 Either may be wrong: the journal after a restore, the list by a fault of the program. So nothing is stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 
 from cluster.kinds import Kind

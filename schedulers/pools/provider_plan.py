@@ -1,7 +1,5 @@
 """Determines the calls to a provider program that are due. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Set
 from typing import Final, NamedTuple
 

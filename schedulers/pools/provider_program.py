@@ -6,8 +6,6 @@ environment, so that no shell parses them, no name is taken for an option, and `
 The program is not named in a pool's record, so that no caller of the API can run code as a scheduler.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

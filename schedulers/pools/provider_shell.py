@@ -5,8 +5,6 @@ written only after the call: so the next scheduler repeats a call at worst, whic
 ``start`` that a dead scheduler left running can still finish after the ``stop``; ``list`` finds that machine.
 """
 
-from __future__ import annotations
-
 import random
 import socket
 from collections import Counter

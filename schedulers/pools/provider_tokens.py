@@ -3,8 +3,6 @@
 ``cluster.access.admission`` has the rules by which nodes allow this. A scheduler with no identity skips it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Moves a pool towards its desired size: requests, drains, undrains and releases machines. PURE."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from math import inf

@@ -1,7 +1,5 @@
 """A simulated cluster with additional machines, to evaluate with the real placement rules. PURE."""
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Updates the records of a pool's machines to match their observed state. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import inf
 

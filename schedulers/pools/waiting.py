@@ -1,7 +1,5 @@
 """A cluster's unmet demand for capacity, as counts of tasks with identical requirements. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import replace
 from functools import partial

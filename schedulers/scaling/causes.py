@@ -1,7 +1,5 @@
 """Messages that explain why a service scales, with the numbers. PURE."""
 
-from __future__ import annotations
-
 from cluster.records.scaling import Activity, Measure, Tracking
 from cluster.records.services import SCALED, STAYS
 from schedulers.scaling.steps import Breach

@@ -4,8 +4,6 @@ The shell reads each service's metrics every few seconds, and ``reconcile`` deci
 decision is one offer that is conditional on all that it was made from, so any number of copies may run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ Scheduled actions come first, then bounds that were registered, then the policie
 count and the largest wins, so tasks are removed only if all agree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import field, replace
 from math import inf

@@ -1,7 +1,5 @@
 """Collects the inputs of a service's scaling decision from the cluster state. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import field
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the metrics that a service's policies name. What cannot be read is missing data, never a zero."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 

@@ -4,8 +4,6 @@ A deployment that bakes has given its old tasks' quota back, and needs it again 
 policies leave that much. It is no hold: jobs, and counts that are set by hand, may still take it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import NamedTuple
 

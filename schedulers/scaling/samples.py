@@ -1,7 +1,5 @@
 """Turns metrics into samples of a service's load. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from statistics import fmean
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Formats a service's scaling configuration and status for commands. PURE."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.autoscaling.scaling import Scaled

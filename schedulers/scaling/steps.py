@@ -1,7 +1,5 @@
 """Step scaling: computes a policy's desired count while one of its alarms triggers it. PURE."""
 
-from __future__ import annotations
-
 from math import inf, trunc
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Scheduled actions: which are due, and the bounds that they leave. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, tzinfo

@@ -11,8 +11,6 @@ Recent load is only in memory: losing it merely delays a scale-in. Saturated tas
 100 % understates the load: with a target of 90 %, each round would add only 11 %.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import ceil, inf
 from typing import NamedTuple

@@ -5,8 +5,6 @@ and that waits on the agent, which locks the volume in memory only. So whichever
 comes back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime

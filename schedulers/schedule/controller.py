@@ -3,8 +3,6 @@
 A commit costs the same however many schedules there are.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.controller import Context, Controller, Key, Result

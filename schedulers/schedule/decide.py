@@ -7,8 +7,6 @@
 * A run ends when its job has. The job is not collected before that is written down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, tzinfo

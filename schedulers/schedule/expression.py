@@ -6,8 +6,6 @@ does not exist is made up for when the clocks have jumped, and ``*`` for minutes
 hour that is repeated. ``rate`` counts seconds and knows no clocks.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta, tzinfo

@@ -3,8 +3,6 @@
 ``cron(minutes hours day-of-month month day-of-week year)`` as AWS writes it, and the five fields of Unix.
 """
 
-from __future__ import annotations
-
 import calendar
 import re
 from collections.abc import Callable, Mapping, Sequence

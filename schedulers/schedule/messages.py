@@ -3,8 +3,6 @@
 A message is a part of the offer that decides its run, so it is sent once.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping, Set
 from dataclasses import field, replace

@@ -1,7 +1,5 @@
 """Data of 0.2.0: the runs that its scheduler stored in the queue, and that have not ended. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster import offers

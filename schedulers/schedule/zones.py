@@ -1,7 +1,5 @@
 """Time zones by their names, as the IANA has them."""
 
-from __future__ import annotations
-
 import re
 from datetime import tzinfo
 from functools import lru_cache

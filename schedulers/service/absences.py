@@ -4,8 +4,6 @@ Every copy of the scheduler sees the same at the same moment, so each waits a wh
 one writes, and the others see that it was done. What is over sooner is not worth a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster import offers

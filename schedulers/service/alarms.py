@@ -9,8 +9,6 @@ A rollback waits for quota rather than stop the failed tasks first: they may ser
 work could take the quota that they free.
 """
 
-from __future__ import annotations
-
 from cluster.alarms import composites
 from cluster.alarms.alarms import AlarmView, CompositeView
 from cluster.alarms.composites import with_descendants

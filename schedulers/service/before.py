@@ -3,8 +3,6 @@
 Its id follows from the deployment's, so it is submitted once. It runs the very image that the tasks will.
 """
 
-from __future__ import annotations
-
 from cluster.offers.jobs import cancel_job, submit_job
 from cluster.records import QueuedRun, ServiceStatus
 from cluster.records.jobs import Cancellation, Job, JobState, Step

@@ -1,7 +1,5 @@
 """Task count limits, failure threshold and delays of a deployment, with ECS's rounding. PURE."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

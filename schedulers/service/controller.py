@@ -6,8 +6,6 @@ those that wait for room; of a target group, a namespace or the like, those that
 What concerns a service also concerns those that wait to start after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 from math import inf

@@ -1,7 +1,5 @@
 """The step of a daemon service: one task on each eligible instance. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Service event messages, in ECS's wording. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from cluster.records.services import FAILED_HEALTH_CHECKS, WARNING

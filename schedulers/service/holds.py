@@ -4,8 +4,6 @@ Room is held where a task is stopped for its successor, and where a new task has
 Until the stopped task has ended, its hold takes the room a second time, which can keep a neighbour waiting.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import islice, product

@@ -7,8 +7,6 @@ have no digest, and are never pinned. Data of 0.2.0: neither is a deployment tha
 may report the id of an image, which no registry serves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from cluster.records import Deployment, LastStatus, TaskDefinition

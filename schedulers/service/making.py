@@ -1,7 +1,5 @@
 """Builder of one reconcile step of a service, and the rules shared by replica and daemon services. PURE."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Zone rebalancing within a step: starts and tracks the task moves that ``zones`` chooses. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster.records import TaskDefinition

@@ -4,8 +4,6 @@ It stands on the service's record, its rollout record and its index, all as they
 revision that the step was decided from: whoever else did anything for this service since, wins.
 """
 
-from __future__ import annotations
-
 from cluster import keys, offers
 from cluster.offers.tasks import abandoning
 from cluster.records import ServiceStatus, StopCode

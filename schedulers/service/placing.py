@@ -1,7 +1,5 @@
 """Places the tasks of a service. PURE: adapts ``schedulers.placement`` to services."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import field, replace

@@ -4,8 +4,6 @@ A preparation that fails counts as a failed task, so it backs off and trips the 
 tasks run on. The same step decides whether a tag has moved, and when Docker Compose's containers stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property

@@ -5,8 +5,6 @@ the state; ``schedulers.service.offer`` makes one offer of it. Called again afte
 at ``wake_at``; it remembers nothing itself, so a crash between any two steps is harmless.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Index of the services that refer to each record, for their warnings or their targets' health. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cluster.keys import Kind, Parsed

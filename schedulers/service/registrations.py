@@ -1,7 +1,5 @@
 """Emits one event when a task joins a target group and one when it leaves, whatever stopped it. PURE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Set
 

@@ -8,8 +8,6 @@ What runs is given up only for what is better. So a release that never gets heal
 that all tasks depend on and that fails for a while, takes away no more than the bounds say.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from enum import StrEnum

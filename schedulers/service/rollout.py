@@ -4,8 +4,6 @@
 step makes of it. It is written back with the step, or not at all.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

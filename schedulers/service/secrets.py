@@ -5,8 +5,6 @@ due when a secret of its PRIMARY deployment is in use since after that was made.
 look: whoever offers first makes the deployment, and then there is nothing due any more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final

@@ -5,8 +5,6 @@ the new tasks are healthy, every balancer does what it says, and its time or its
 CLEAN_UP on it is a rolling update whose new tasks are all there.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace

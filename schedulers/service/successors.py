@@ -3,8 +3,6 @@
 The answer comes from placement's own filters, on a state without the tasks that would make room.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from functools import partial

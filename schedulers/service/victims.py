@@ -4,8 +4,6 @@ A service preempts only when it lacks a task, so it must know the answer before 
 answer is no: a release that waits costs less than a task without a place.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from functools import cached_property

@@ -4,8 +4,6 @@ How long a task runs is told by the records: by the clocks of the machine it is 
 alone makes it healthy only if no agent was asked to confirm that it still runs, or none of Synod's runs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from operator import add

@@ -5,8 +5,6 @@ the scheduler knows which task is the one too many. The old one then leaves as t
 does: when the new one is healthy.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The command line of ``make bench``."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

@@ -7,8 +7,6 @@ bytes over one connection. What is listed and described is simulated: tasks of i
 reported RUNNING. Where moto's server is installed it is asked the same (it knows no pages: it lists all).
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import random

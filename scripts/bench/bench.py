@@ -1,7 +1,5 @@
 """Context shared by all benchmark rows: both clusters, duration, number of rounds, and the common loads."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager

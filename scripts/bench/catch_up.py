@@ -18,8 +18,6 @@ The load is closed: so many workers, each with one message under way, and a paus
 every core, and the ratio says little but how many there are.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

@@ -3,8 +3,6 @@
 Two secure clusters get the same real work. One of them then ages: it gets copies of an ended job's records.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import resource

@@ -6,8 +6,6 @@ second. What counts is the ratio within each pair of turns: with sixty of them a
 itself, where medians of whole runs differ by 10 %.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

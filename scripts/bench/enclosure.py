@@ -1,7 +1,5 @@
 """Runs a benchmark's module in namespaces of its own, so that nothing that it starts outlives it."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Three etcd nodes on loopback, as Debian packages them: what a user would pick instead."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Many readers of the event stream: ``python -m scripts.bench.event_readers [READERS]``."""
 
-from __future__ import annotations
-
 import json
 import resource
 import socket

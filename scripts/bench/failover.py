@@ -1,8 +1,6 @@
 """Failover time: the longest gap in acknowledged offers when the leader is killed under load. Both sides
 get concurrent writers that switch nodes at once when theirs fails, and never wait longer than a second."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -1,7 +1,5 @@
 """Fills both clusters with a history to measure on: a given number of keys and of revisions."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Iterable, Iterator

@@ -8,8 +8,6 @@ LevelDB merges what a fill has left for some seconds, and nodes store what was p
 next 48 MiB are put (``Limits.late_bytes``). So the last revisions of a history are of the keys measured.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

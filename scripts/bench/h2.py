@@ -5,8 +5,6 @@ nodes as well is time taken from them. ``h2load`` writes requests; here is what 
 windows as wide as they go, and takes apart what comes; it knows no header but those that it sends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

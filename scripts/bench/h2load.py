@@ -3,8 +3,6 @@
 It is written in C and takes little of the machine, so what it measures is the server.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -7,8 +7,6 @@ An offer has one read condition and puts one value. Two ways in:
   program gets from it.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Baseline measurements of the machine: no journal is faster than its disk and its sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -5,8 +5,6 @@ They share 5,000 simulated instances and one task definition, and each places as
 Each side has new nodes, because ``synod scheduler`` follows every cluster of its journal.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

@@ -4,8 +4,6 @@ It is not in the lock files: ``moto[server]`` brings some sixty packages that no
 ``moto_server`` is on the PATH (or ``--moto`` says where it is), it is measured beside ours.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

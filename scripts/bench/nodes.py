@@ -1,7 +1,5 @@
 """Checks on the measured Synod nodes: that they are idle before a measurement, and agree after it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 

@@ -8,8 +8,6 @@ at the same time, and know nothing of each other. Afterwards every instance's ca
 still the one that the plan saw: Omega's coarse conflicts, in place of ``adjust`` with a bound.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Benchmark output: a table, a line of JSON, and a plot of throughput against latency."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Both clusters are filled with the same number of revisions, then a follower of e
 started again, round after round. It serves when a linearizable read that is sent to it is answered.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager

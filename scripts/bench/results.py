@@ -1,7 +1,5 @@
 """Benchmark results: Synod's and the peer's rounds, their medians, and how they compare to the goal."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The benchmarks, one function per row. Each alternates between the peer and Synod, round after round."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -6,8 +6,6 @@ Many jobs run at once over one replica. Its parent (``scripts.bench.placement``)
 begin, and reads on stdout what came of it.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

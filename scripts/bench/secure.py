@@ -3,8 +3,6 @@
 The client is a scheduler, so the leader checks every key of every offer; an operator's are not looked at.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from journal.security.identity import Role, identity

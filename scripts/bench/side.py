@@ -5,8 +5,6 @@ then a line ``CASE SECONDS`` has it measure for so long, and it answers with the
 its standard input does.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import sys

@@ -7,8 +7,6 @@ of etcd's alike, without a clock of anybody else, and without what decoding woul
 By the same mark the writer says when it knew that a message is committed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -13,8 +13,6 @@ not counted, are its best. The bulk's keys are under none of them; in all cases 
 something for one of 100 tails a hundred times a second, which shows how soon it is with them.
 """
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Any
 

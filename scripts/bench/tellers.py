@@ -4,8 +4,6 @@ It reads a ``Job`` as a line of JSON, connects and prints a line. The next line 
 which the measurement begins. Afterwards it prints its ``Tally``. With one account, it increments that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

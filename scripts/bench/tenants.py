@@ -1,7 +1,5 @@
 """The load of the row ``mixed``. Run as a program, this is that row's SDK scheduler."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

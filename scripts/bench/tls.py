@@ -1,7 +1,5 @@
 """TLS for the loads. Each side's client identity is a directory as Synod's are; None means plaintext."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each measurement starts new programs (``tellers``) on new accounts. It counts on
 exactly what the acknowledged transfers add up to.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import subprocess

@@ -3,8 +3,6 @@
 Only one side changes at a time. The goals are the rule for defaults: grpcio may cost at most a tenth.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ An interaction lasts from its input event to the frame that shows its result. Me
 heap, and all that its renderer process has to itself.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import statistics

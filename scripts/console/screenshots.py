@@ -4,8 +4,6 @@ The cluster is the demo's in shape, three nodes and three agents in three zones,
 beside them: those are registered through the API, and this script reports for their tasks.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import tempfile

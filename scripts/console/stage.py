@@ -1,7 +1,5 @@
 """A local cluster, and a browser to look at it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

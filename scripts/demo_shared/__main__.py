@@ -4,8 +4,6 @@ The job and the framework fill the cluster. Spark's workers then come from zero,
 back, and go again. Exit code 0 if every result is right, no request failed and no quota was exceeded.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

@@ -1,7 +1,5 @@
 """A Mesos framework that computes cubes, one per task, and relaunches preempted tasks."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Plots the CPU that each team's tasks claimed over time, from the journal's history, as an SVG file."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple

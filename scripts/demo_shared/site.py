@@ -1,7 +1,5 @@
 """A local cluster of three agents, with teams that drive it by their own access keys."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

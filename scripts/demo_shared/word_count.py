@@ -4,8 +4,6 @@ Each map task leaves a file ``begun.PARTITION.WORKER.ATTEMPT``, so that one that
 SECONDS, and then waits while there is a file ``hold.PARTITION``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

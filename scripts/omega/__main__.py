@@ -1,7 +1,5 @@
 """Run the same batch jobs and services through resource offers and shared state, on virtual time."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -1,7 +1,5 @@
 """One run: a scenario, a way of scheduling, and the time that a service's decision takes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Draws the comparison as an SVG file: a panel for each quantity, a line for each way."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import log10

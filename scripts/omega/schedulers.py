@@ -4,8 +4,6 @@ Both choose machines from what they see when a decision begins, and commit when 
 between costs another decision.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Callable, Sequence

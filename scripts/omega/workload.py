@@ -1,7 +1,5 @@
 """The machines and the jobs of the comparison. They depend on the seed, never on who schedules them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

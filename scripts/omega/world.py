@@ -1,7 +1,5 @@
 """The simulated cluster: a clock, the journal's own fold, and agents whose tasks end on time."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from functools import partial

@@ -9,8 +9,6 @@ Only messages are generated, no ``*_pb2_grpc.py``: the methods are declared by
 and client choose for each method whether they want messages or bytes.
 """
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import re

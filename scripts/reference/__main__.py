@@ -8,8 +8,6 @@ here, from the docstrings of the client's modules. These are parsed, not importe
 page as they were written. What has no docstring is not on it.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import difflib

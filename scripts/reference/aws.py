@@ -1,7 +1,5 @@
 """``docs/reference/aws-services.md``: the services, their calls, and the parameters that take no effect."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any

@@ -5,8 +5,6 @@ metric is whatever is made with a name that begins with ``synod_``. Tests compar
 processes serve.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

@@ -1,7 +1,5 @@
 """Replay a trace through the job scheduler, a naive twin and first in first out, and check the promises."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable, Sequence

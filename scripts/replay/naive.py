@@ -4,8 +4,6 @@ The twin is written from ``docs/reference/scheduling.md`` alone, and works the w
 every task.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from math import inf

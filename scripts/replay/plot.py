@@ -1,7 +1,5 @@
 """Draws the teams' shares over time as an SVG file: a panel for each policy, a band for each large team."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from statistics import fmean

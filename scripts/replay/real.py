@@ -1,7 +1,5 @@
 """The job scheduler as a policy: the simulation's machines are its agents."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The agents' part in relays (``agent.decide.relays``), for the simulation's machines."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Judges the scheduler's run, and puts its figures beside those of the other policies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property

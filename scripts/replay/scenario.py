@@ -1,7 +1,5 @@
 """Completes a trace to a scenario: adds a number of machines, and a share for each user."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Machines and tasks on virtual time. It does what a policy decides, and refuses what no policy may do."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, deque
 from collections.abc import Callable, Sequence

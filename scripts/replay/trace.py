@@ -1,7 +1,5 @@
 """Reads a trace: CSV with a header, gzipped or not. ``docs/concepts/trace-replay.md`` has its columns."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import random

@@ -1,8 +1,6 @@
 """The job scheduler on virtual time, with the journal's own fold. The replay and the scheduler's tests add
 the agents, and move the clock."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import replace

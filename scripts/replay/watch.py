@@ -1,7 +1,5 @@
 """Measures a run from the simulation's own account, whichever policy decides."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import ceil
 

@@ -1,7 +1,5 @@
 """Scale a service by CPU under several loads, on virtual time: Synod's decider beside a model of ECS."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable, Sequence

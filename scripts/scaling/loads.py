@@ -1,7 +1,5 @@
 """Loads over time, in tasks' worth of CPU: 1 keeps one task fully busy. One value every five seconds."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Draws the comparison as an SVG file: a panel for each load, a line for each scaler."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 

@@ -4,8 +4,6 @@ It runs a secure cluster of its own, and uses only ``synod`` commands. The exit 
 rose within 15 seconds and no request failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

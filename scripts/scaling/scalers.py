@@ -1,7 +1,5 @@
 """The compared autoscalers: Synod's own decider, and a model of ECS's documented timing."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """One service under a load, on virtual time. Its tasks share the load evenly, and none can exceed 100 %."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import pairwise

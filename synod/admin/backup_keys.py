@@ -1,7 +1,5 @@
 """What a snapshot file says about its cluster's keys, and how a restore gets them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

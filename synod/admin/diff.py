@@ -1,8 +1,6 @@
 """Differences between two revisions of the journal: from its commits if they are retained and few, else by
 comparing all keys, page by page. Either way they are yielded in key order, with few in memory at once."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Enrolment of processes and people: join tokens, the first identities, and offline certificate issuance."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import uuid

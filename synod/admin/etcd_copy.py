@@ -8,8 +8,6 @@ Leased keys come last, in the order of their creation, because that order decide
 leases are renewed until the copy is verified (``etcd_leases``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum

@@ -4,8 +4,6 @@ A lease has no history. Only the time tells a revocation from an expiry, and a c
 copy's. So a copy renews its leases from start to end, and stores these times as it goes (``SharedLeases``).
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

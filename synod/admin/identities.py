@@ -1,7 +1,5 @@
 """Administration of identities in a running cluster. Changes are offers, so their author is recorded."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import NamedTuple

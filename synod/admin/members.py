@@ -4,8 +4,6 @@ A step looks first whether it is made already. So a command that was interrupted
 lost, is simply run again, and goes on from where things are.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import trio

@@ -1,7 +1,5 @@
 """Queries a cluster from a program that does not run under trio."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Profiles in the files that aws-cli and the SDKs read. All else in those files stays as it is."""
 
-from __future__ import annotations
-
 import configparser
 import hashlib
 import os

@@ -5,8 +5,6 @@ out. A link has two directions, and each is judged by who would know: that 1 rea
 to 2, which hears it; only where 2 does not answer, 1 is asked whether its pings come back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from itertools import chain, combinations

@@ -1,7 +1,5 @@
 """Sets a running cluster's recovery key, and waits until its backups carry the nodes' keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -1,7 +1,5 @@
 """Checks that the keys given to a restore belong to the snapshot's cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress

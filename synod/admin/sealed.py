@@ -1,7 +1,5 @@
 """Finds the encrypted values in the journal, and the keys that they need."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace

@@ -9,8 +9,6 @@ No step removes a key, and no node seals with a key that another lacks. So whate
 value still opens on every node, and the remedy is to rotate again. Nothing is kept between two runs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing

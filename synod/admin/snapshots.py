@@ -1,7 +1,5 @@
 """Saves a snapshot of a running cluster, and identifies the agent liveness keys that a restore expires."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable

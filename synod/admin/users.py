@@ -1,7 +1,5 @@
 """Users of the API and roles of tasks, as an operator manages them."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ then has agents do the work, and checks the result before it changes the record 
 the record names an instance with a whole copy, and the same command finishes the job.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace

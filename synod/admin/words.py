@@ -1,7 +1,5 @@
 """Formats lists for use in sentences. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 

@@ -3,8 +3,6 @@
 The command, not the engine's API: it knows .dockerignore, BuildKit, the user's logins and DOCKER_HOST.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

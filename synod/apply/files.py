@@ -5,8 +5,6 @@ People keep what they once sent to the API, and what it answered: then it is wra
 has is refused, for it is most likely misspelled.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 from collections.abc import Iterator, Mapping

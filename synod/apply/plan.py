@@ -1,7 +1,5 @@
 """Plans the steps that create or update the task definitions and services that files describe."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

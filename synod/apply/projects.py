@@ -4,8 +4,6 @@ Files are merged, as by ``docker compose -f A -f B``. A file is a project of its
 another ``name``, or is in another folder and can stand alone.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """``python -m synod.chaos``: see ``synod.chaos.run``."""
 
-from __future__ import annotations
-
 import sys
 
 from synod.chaos.run import main

@@ -1,7 +1,5 @@
 """Base class for a journal client that runs in a background thread against a local cluster."""
 
-from __future__ import annotations
-
 import threading
 from abc import ABC, abstractmethod
 

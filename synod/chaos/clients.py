@@ -1,7 +1,5 @@
 """The client processes of a chaos run. Each runs ``synod.history.load`` and writes a history file."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

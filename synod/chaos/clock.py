@@ -9,8 +9,6 @@ kernel waits on the real one. Measured with Debian 12's 0.9.10, an offer takes 1
 ``time.sleep`` raises EINVAL. A time namespace shifts only the monotonic clock, which must not jump.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

@@ -28,8 +28,6 @@ Example: ``python -m synod.chaos.control --minutes 3 --seed 7``. The seed determ
 but not their interleaving, which depends on timing and the OS scheduler.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

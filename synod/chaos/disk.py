@@ -4,8 +4,6 @@ As root it is ext4 on a loop device; in a user namespace it is a tmpfs of the sa
 to the run's mount namespace and disappears with it, which also releases the loop device.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -5,8 +5,6 @@ rules and forwards no packets; published ports go through its userland proxy. It
 from busybox, so nothing is pulled.
 """
 
-from __future__ import annotations
-
 import io
 import itertools
 import json

@@ -5,8 +5,6 @@ read the kernel's process list. This phase uses its own cluster, because the mai
 need exceptions for tasks that crash or vanish. It requires root and the sandbox (``network.enclosed``).
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

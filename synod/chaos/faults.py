@@ -1,7 +1,5 @@
 """The nemesis. Each injector starts a fault, holds it and heals it; ``Harness.heal`` cleans up the rest."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

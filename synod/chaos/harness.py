@@ -5,8 +5,6 @@ it can report any other exit of a node as a bug. It polls every node's status tw
 the samples next to the history (``samples.jsonl``) for the report's timeline.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -6,8 +6,6 @@ only it accepts the expiry. The lease is then renewed at the new leader, and the
 it now commits the stale expiry, the checker reports a lease that ended within its TTL.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import trio

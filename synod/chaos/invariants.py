@@ -1,7 +1,5 @@
 """The invariants that ``synod.chaos.control`` checks for services and their requests."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Job workload for ``synod.chaos.control``: two teams at quota, with failing, urgent and cancelled jobs."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter

@@ -1,8 +1,6 @@
 """The result of a chaos run. It combines the history check, the workloads' invariants, and the problems
 found during the run (an unexpected node exit, a lack of progress, a failed client)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import field

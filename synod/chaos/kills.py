@@ -1,7 +1,5 @@
 """Process nemesis for the control plane: kills or pauses individual processes, then restores them."""
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import itertools

@@ -9,8 +9,6 @@ the checker accepts commits by other clients and applies them to its model.
 An episode's history is deleted if it passes the check, and kept if it fails.
 """
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import sys

@@ -10,8 +10,6 @@ concurrent runs cannot collide, and no packet can leave.
 A cut is an iptables rule in the receiver's namespace, so a link can be cut in one direction only.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

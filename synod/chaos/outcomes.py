@@ -1,7 +1,5 @@
 """Records of HTTP requests sent through a load balancer, and their results. PURE."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

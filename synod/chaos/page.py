@@ -1,7 +1,5 @@
 """The report page: a self-contained HTML file with the run's timeline as an SVG chart."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable, Iterator, Sequence

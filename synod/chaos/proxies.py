@@ -5,8 +5,6 @@ link holds its bytes back until it is healed, which is how lost packets look to 
 connections come from one address, so the sender is found by the process that owns the socket.
 """
 
-from __future__ import annotations
-
 import signal
 import socket
 import threading

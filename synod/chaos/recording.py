@@ -1,7 +1,5 @@
 """Collects a cluster's commits live, because a node that catches up from a snapshot lacks earlier ones."""
 
-from __future__ import annotations
-
 import trio
 
 from cluster.feed import Feed

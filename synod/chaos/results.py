@@ -1,7 +1,5 @@
 """Writes the files of a finished run: ``history.jsonl``, ``run.json`` and ``report.html``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from pathlib import Path

@@ -5,8 +5,6 @@ format of ``docs/reference/history-format.md``), ``samples.jsonl``, ``run.json``
 counts), ``report.html``, the nodes' logs, and each client's own history.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

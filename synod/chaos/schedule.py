@@ -10,8 +10,6 @@ nodes at injection time. The same seed gives the same faults in the same order, 
 history, because the timing of real processes varies.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Collection, Iterator, Mapping

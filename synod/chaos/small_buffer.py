@@ -3,8 +3,6 @@
 With the default size, a node under this workload rarely writes a table, so no fault would hit such a write.
 """
 
-from __future__ import annotations
-
 import sys
 
 from journal.storage import leveldb

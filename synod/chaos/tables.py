@@ -1,7 +1,5 @@
 """The HTML tables of the report page: checked rules, client workloads and injected faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from html import escape
 from typing import Any

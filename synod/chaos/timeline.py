@@ -3,8 +3,6 @@
 This module checks nothing: torn or malformed lines are skipped.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from bisect import bisect_left, bisect_right

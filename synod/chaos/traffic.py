@@ -3,8 +3,6 @@
 They are POSTs on keep-alive connections and are never retried, so neither HAProxy nor the client hides loss.
 """
 
-from __future__ import annotations
-
 import http.client
 import subprocess
 import sys

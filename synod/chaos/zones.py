@@ -5,8 +5,6 @@ rebalancing only if a recorded move replaces it, and only once its replacement r
 desired count without it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 

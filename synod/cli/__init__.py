@@ -10,8 +10,6 @@ cluster, no leader, no answer in time), 64 misuse (wrong arguments or malformed 
 interrupted.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 

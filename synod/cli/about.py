@@ -1,7 +1,5 @@
 """``synod version``, ``help`` and ``completion``: the command line about itself."""
 
-from __future__ import annotations
-
 import platform
 
 import click

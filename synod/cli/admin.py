@@ -1,7 +1,5 @@
 """``synod transfer-leader`` and ``compact``: occasional maintenance commands."""
 
-from __future__ import annotations
-
 import click
 import trio
 

@@ -1,7 +1,5 @@
 """``synod agent adopt``: moves the agents of a lost cluster to the one that replaces it."""
 
-from __future__ import annotations
-
 import time
 
 import click

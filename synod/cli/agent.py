@@ -1,7 +1,5 @@
 """``synod agent``: the program that runs tasks on a machine."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

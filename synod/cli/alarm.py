@@ -1,7 +1,5 @@
 """``synod alarm``: CloudWatch's alarms on metrics."""
 
-from __future__ import annotations
-
 import click
 
 from cluster.records.alarms import BUILT_IN

@@ -1,7 +1,5 @@
 """``synod api``: the program that serves the ECS API."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 

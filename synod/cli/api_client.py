@@ -1,7 +1,5 @@
 """The commands' API client: its endpoint, trusted CA and credentials."""
 
-from __future__ import annotations
-
 import functools
 import os
 import socket

@@ -3,8 +3,6 @@
 A command's module is imported only when it is run. So its summary is repeated here, which a test compares.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import UserDict
 from collections.abc import Sequence

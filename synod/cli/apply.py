@@ -1,7 +1,5 @@
 """``synod apply``: what files describe is registered, created or updated, through the API."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Sends the files that a Compose project's services mount from its directory."""
 
-from __future__ import annotations
-
 import os
 import socket
 import stat

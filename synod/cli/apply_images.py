@@ -1,7 +1,5 @@
 """Builds and sends the images of a Compose file's ``build:`` keys, for ``synod apply``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from functools import partial

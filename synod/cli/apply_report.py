@@ -1,7 +1,5 @@
 """Output of ``synod apply``: each step as it completes, or all of them as JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any

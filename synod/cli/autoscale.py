@@ -1,7 +1,5 @@
 """``synod service autoscale``."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``synod balancer``: the program that runs a load balancer (HAProxy)."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """``synod blame``: who wrote each version of a key."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any, NamedTuple

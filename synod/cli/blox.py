@@ -1,7 +1,5 @@
 """``synod blox``: the program that serves Blox's two APIs."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

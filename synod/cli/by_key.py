@@ -1,7 +1,5 @@
 """Requests to the API that are signed with an access key: commands' calls, ``exec``, ``logs`` and images."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """``synod chaos``: run a command against a cluster whose nodes keep failing."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

@@ -4,8 +4,6 @@ The service is ``synod`` (``api.commands``) or one of AWS's. With nodes' endpoin
 process, so no API process is needed; with an access key it is a signed request to the API.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Awaitable, Callable, Mapping

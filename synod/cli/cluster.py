@@ -1,7 +1,5 @@
 """``synod up`` and ``down``: a cluster on this machine."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import shlex

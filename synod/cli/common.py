@@ -1,7 +1,5 @@
 """Options and helpers shared by commands: the cluster's endpoints, timeouts, and the output format."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

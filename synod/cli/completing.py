@@ -1,7 +1,5 @@
 """Shell completion of names that only the cluster knows. A cluster that does not answer has none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import redirect_stderr, suppress
 from io import StringIO

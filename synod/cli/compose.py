@@ -1,7 +1,5 @@
 """Loads the Compose files of ``synod apply`` in this machine's environment, and applies their projects."""
 
-from __future__ import annotations
-
 import json
 import os
 import stat

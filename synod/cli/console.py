@@ -1,7 +1,5 @@
 """``synod console``: opens the console in the browser, signed in."""
 
-from __future__ import annotations
-
 import hmac
 import html
 import socket

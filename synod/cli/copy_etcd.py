@@ -1,7 +1,5 @@
 """``synod copy-etcd``: moving etcd's keys and leases into the journal, and back."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

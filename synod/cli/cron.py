@@ -1,7 +1,5 @@
 """``synod cron``: runs tasks and jobs on a schedule."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from operator import itemgetter

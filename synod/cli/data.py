@@ -1,7 +1,5 @@
 """``synod put``, ``get``, ``scan`` and ``del``: single keys."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable

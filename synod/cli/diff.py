@@ -1,7 +1,5 @@
 """``synod diff``: what differs between two revisions."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from typing import Any
 

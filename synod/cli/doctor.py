@@ -1,7 +1,5 @@
 """``synod doctor``: checks a machine for common problems."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The part of ``synod doctor`` that needs a running cluster: this machine's programs, and trial tasks."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

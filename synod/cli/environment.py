@@ -1,7 +1,5 @@
 """``--env`` and ``--env-file``, which mean what they mean to ``docker run``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

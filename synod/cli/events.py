@@ -1,7 +1,5 @@
 """``synod events``: what happens to tasks, instances, services, deployments and jobs."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

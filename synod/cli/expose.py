@@ -1,7 +1,5 @@
 """``synod expose`` and ``synod lb``: put a service behind the load balancers, and list the routes."""
 
-from __future__ import annotations
-
 import time
 from itertools import chain, product
 from operator import itemgetter

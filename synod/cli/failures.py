@@ -1,7 +1,5 @@
 """Maps errors to exit codes and readable messages. Expected errors print no traceback."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

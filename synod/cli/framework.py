@@ -1,7 +1,5 @@
 """``synod framework``: the Mesos frameworks of a cluster."""
 
-from __future__ import annotations
-
 import click
 
 from synod.cli.api_client import workload_options

@@ -1,7 +1,5 @@
 """Synonyms and hints for users who type Docker's commands and arguments."""
 
-from __future__ import annotations
-
 import click
 
 _SYNONYMS = {"ls": "list", "inspect": "show", "remove": "rm"}

@@ -1,7 +1,5 @@
 """``synod init`` and ``ca``: a cluster's CA, and the certificates that it has issued."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """The option ``--ignore-images``, which ``synod agent`` and ``synod up`` share."""
 
-from __future__ import annotations
-
 from synod.cli.options import Decorator, option
 
 

@@ -3,8 +3,6 @@
 Nothing is loaded before an operation asks for it: neither the cluster's state nor the API's code.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Awaitable, Callable, Mapping

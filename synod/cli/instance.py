@@ -1,7 +1,5 @@
 """``synod instance``: the machines that tasks run on."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ The task stops with the command, even if the terminal is closed. The exception i
 runs on the task's machine and uses the nodes' endpoints.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 import time

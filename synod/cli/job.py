@@ -1,7 +1,5 @@
 """``synod job``: submit a job from a file, and follow, inspect, cancel, retry or delete it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Code shared by the ``synod job`` commands: their arguments, and the call that changes a job or waits."""
 
-from __future__ import annotations
-
 import click
 
 from synod.cli import job_text

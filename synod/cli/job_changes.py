@@ -1,7 +1,5 @@
 """The commands that change a job after its submission."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

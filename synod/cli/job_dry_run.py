@@ -1,7 +1,5 @@
 """``synod job run --dry-run``: has the cluster check a job, and shows what would be submitted and sent."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 

@@ -4,8 +4,6 @@ Until all is there, a hidden file records which attempt each output came from. S
 without overwriting anything, and without mixing outputs that count with those that were replaced since.
 """
 
-from __future__ import annotations
-
 import base64
 import fcntl
 import os

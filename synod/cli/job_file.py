@@ -1,7 +1,5 @@
 """Reads the job file of a command."""
 
-from __future__ import annotations
-
 import getpass
 import os
 from collections.abc import Mapping

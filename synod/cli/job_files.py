@@ -1,7 +1,5 @@
 """Sends the files beside a job's file to the cluster."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

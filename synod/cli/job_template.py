@@ -1,7 +1,5 @@
 """``synod job template``: stored jobs that event rules start."""
 
-from __future__ import annotations
-
 import click
 
 from synod.cli.api_client import workload_options

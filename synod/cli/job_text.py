@@ -1,7 +1,5 @@
 """Human-readable output of ``synod job``: tables, a job's graph, and progress."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """``--join-token``: a process of a secure cluster obtains its certificate before it starts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``synod kill``: end a process of the cluster on this machine as a crash would."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

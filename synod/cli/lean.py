@@ -1,7 +1,5 @@
 """Saves memory in long-running programs by blocking their libraries' optional imports."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from importlib import import_module

@@ -1,7 +1,5 @@
 """``synod lease``: leases, whose keys are deleted unless the lease is renewed."""
 
-from __future__ import annotations
-
 import secrets
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 An id has 64 bits. etcd's clients show those from 2**63 on as negative numbers, so both forms are accepted.
 """
 
-from __future__ import annotations
-
 import re
 
 EXACT_MAX = 2**53

@@ -1,7 +1,5 @@
 """``synod logs`` and ``synod exec``: read a task's logs or run a command in it, from any machine."""
 
-from __future__ import annotations
-
 import string
 from collections.abc import Awaitable, Callable
 from functools import partial

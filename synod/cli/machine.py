@@ -1,7 +1,5 @@
 """``synod machine``: a whole machine of a cluster, with one command for each step of its life."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import shlex

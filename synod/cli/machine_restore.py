@@ -1,7 +1,5 @@
 """``synod machine restore``, and the part of ``synod machine tend`` that follows a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial

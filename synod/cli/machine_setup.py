@@ -1,7 +1,5 @@
 """Setup shared by ``synod machine create``, ``synod join`` and the like: roles, address, process manager."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterator, Sequence

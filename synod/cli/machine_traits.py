@@ -1,7 +1,5 @@
 """Options of ``synod machine create`` and ``synod join`` for a worker's traits, such as zone and GPUs."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

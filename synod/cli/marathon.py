@@ -1,7 +1,5 @@
 """``synod marathon``: the program that serves Marathon's REST API."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """``synod member``: lists the journal's members, and changes them while it runs."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Fetches tasks' logs from their agents on any machine, and prints them merged in time order."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """``synod mesos``: the program that Mesos frameworks subscribe to."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``synod metric``: CloudWatch's metrics, without an AWS client."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

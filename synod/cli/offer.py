@@ -1,7 +1,5 @@
 """``synod offer``: transactions with conditions, as JSON."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Any

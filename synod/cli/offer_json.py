@@ -22,8 +22,6 @@ Keys and values are as in ``values``, and leases as in ``lease_ids``. An error n
 ``offers[0].mutations[2].deltas.cpu``: nothing is guessed and nothing is ignored.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 from collections.abc import Collection

@@ -4,8 +4,6 @@ A type parses and converts, so a command gets values that it can pass on: endpoi
 seconds. The parser functions raise ``click.BadParameter``, to which click adds the option's name.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """Command output: JSON for programs, tables for people, and a spinner during waits."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """``synod plan``: previews where a run's tasks would be placed, without starting them."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """``synod pool``: pools of machines that grow and shrink with the work."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """The access key and the API that AWS's profiles and variables name."""
 
-from __future__ import annotations
-
 import os
 
 from synod.cli.failures import misuse

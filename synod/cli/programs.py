@@ -1,7 +1,5 @@
 """``synod node`` and ``scheduler``. Their options are named like the fields that they are passed on to."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``synod project``: the Compose projects that ``synod apply`` has made."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import itemgetter
 

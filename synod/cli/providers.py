@@ -1,7 +1,5 @@
 """The options of pools that programs take: a scheduler's ``--provider``, and a new machine's ``--pool``."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from collections.abc import Sequence

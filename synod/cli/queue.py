@@ -1,7 +1,5 @@
 """``synod queue`` and ``unqueue``: what waits for capacity."""
 
-from __future__ import annotations
-
 import re
 
 import click

@@ -1,7 +1,5 @@
 """``synod quorum``: connectivity between nodes, and why there is or is no leader."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path

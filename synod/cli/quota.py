@@ -1,7 +1,5 @@
 """``synod quota``: teams' shares of a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

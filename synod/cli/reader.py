@@ -1,7 +1,5 @@
 """Ends a command when the reader of its standard output closes the pipe (``synod tail | head -3``)."""
 
-from __future__ import annotations
-
 import select
 import sys
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """``synod recovery-key``, and the option ``--recovery-key`` of the commands that restore."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

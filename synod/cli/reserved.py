@@ -1,7 +1,5 @@
 """Keeps the commands that delete keys away from Synod's own records."""
 
-from __future__ import annotations
-
 from cluster.access.applications import RESERVED, shown
 from journal.model import etcd
 from journal.offers import prefix_range

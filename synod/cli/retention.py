@@ -1,7 +1,5 @@
 """``synod retention``: how much history the journal keeps."""
 
-from __future__ import annotations
-
 import click
 
 from cluster.status.nodes import of_retention

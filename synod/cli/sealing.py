@@ -1,7 +1,5 @@
 """``synod secret rotate-key``: replaces the key that encrypts secrets."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

@@ -1,7 +1,5 @@
 """``synod secret``: secrets for tasks, encrypted by the cluster's nodes."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """``synod service``: create, inspect and change services."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import itemgetter
 from pathlib import Path

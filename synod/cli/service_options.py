@@ -3,8 +3,6 @@
 Where ``docker service`` has another name for an option, that works too.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """``synod snapshot save`` and ``restore``, and ``verify``: backups, and checks of their integrity."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """``synod sql``: SQL queries on the cluster's state."""
 
-from __future__ import annotations
-
 import click
 
 from cluster.reports.sql import TABLES, SqlInvalid, query

@@ -1,7 +1,5 @@
 """``synod status``: the health of a cluster's nodes and its other local processes, and problems elsewhere."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ That command must start quickly, so this asks one node by blocking calls instead
 and imports the records only where there is something to judge.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Set

@@ -1,7 +1,5 @@
 """Recovery by ``synod snapshot`` from stopped nodes' directories, and its report of what may be missing."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import functools

@@ -1,7 +1,5 @@
 """``synod systemd``: a unit that runs one of the programs, with the options that the program itself takes."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -5,8 +5,6 @@ table of a million rows needs the memory of a few hundred, and its first lines a
 out whole tables only, and takes more than a millisecond a row.
 """
 
-from __future__ import annotations
-
 import sys
 import unicodedata
 from collections.abc import Iterable, Iterator, Sequence

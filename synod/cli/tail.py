@@ -1,7 +1,5 @@
 """``synod tail``: follows the journal's commits as they happen."""
 
-from __future__ import annotations
-
 import datetime
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """``synod run``, ``ps`` and ``stop``: tasks on the cluster."""
 
-from __future__ import annotations
-
 import getpass
 import sys
 from collections import Counter

@@ -6,8 +6,6 @@ so it is escaped there, whichever command it is. What draws (colours, a spinner)
 itself. Pipes and files get every byte as it was, except in tables.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import sys

@@ -1,7 +1,5 @@
 """``synod token`` and ``revoke``: create join tokens for a running cluster, and revoke identities."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from pathlib import Path

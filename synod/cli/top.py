@@ -1,7 +1,5 @@
 """``synod top``: what tasks, services, teams and machines use, now or in the past day."""
 
-from __future__ import annotations
-
 import click
 
 from synod.cli.api_client import workload_options

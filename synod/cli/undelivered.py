@@ -1,7 +1,5 @@
 """``synod undelivered``: events that rules matched, and that have not reached their targets."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """``synod unenforced``: the protections that Synod cannot give, and which of them are accepted."""
 
-from __future__ import annotations
-
 import click
 
 from synod.cli.api_client import target_or_key_options

@@ -1,7 +1,5 @@
 """The options of ``synod up`` for the programs of ``synod.local.kinds.DIALECTS``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

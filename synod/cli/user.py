@@ -1,7 +1,5 @@
 """``synod user``: API users, their access keys and their permissions."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

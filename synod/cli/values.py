@@ -5,8 +5,6 @@ UTF-8, ``{"msgpack": {...}}`` where they are a msgpack map (what ``adjust`` and 
 and ``{"base64": "..."}`` else. The same forms are read back, so output can be input again.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

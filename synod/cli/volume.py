@@ -1,7 +1,5 @@
 """``synod volume``: data that stays on one machine, and the tasks that stay with it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
 from typing import Any

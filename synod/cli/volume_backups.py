@@ -1,7 +1,5 @@
 """The commands of ``synod volume`` that back up and restore. They also work with an access key."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """``synod webhook``: the addresses that rules may send events to."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """Data types for the facts gathered about a machine. PURE."""
 
-from __future__ import annotations
-
 from agent.decide.firewall import Block
 from journal.util.lazy import dataclass
 

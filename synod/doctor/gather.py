@@ -1,7 +1,5 @@
 """Reads the facts of this machine. It changes nothing, but for a temporary file that times the disk."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Turns a machine's facts into findings, each with its fix. PURE."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterator, Sequence
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Turns the state of a machine's programs, and its trial tasks, into findings. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from agent.decide.firewall import EFFECTS

@@ -4,8 +4,6 @@ A trial task only waits, so it needs no registry and no tools. This process ente
 resolvers and to listen at its port, and then connects from outside as a balancer would.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -13,8 +13,6 @@ for anomalies; ``python -m synod.history FILE...`` runs the last two from the co
   ``report``: its results.
 """
 
-from __future__ import annotations
-
 from synod.history.check import check
 from synod.history.format import History, HistoryInvalid, load
 from synod.history.record import Recorder

@@ -1,7 +1,5 @@
 """``python -m synod.history FILE...``: check the recorded history in these files."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

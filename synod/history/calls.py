@@ -4,8 +4,6 @@
 client. ``record_calls`` wraps those, on that one object. Offers keep their labels: ids tie them to commits.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress

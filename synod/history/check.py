@@ -20,8 +20,6 @@ The report leads with the earliest violation, because one bug often causes many
 anomalies.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator

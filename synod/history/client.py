@@ -4,8 +4,6 @@ It only translates calls of ``journal`` into history events and makes no decisio
 own, so the checker sees exactly what the journal's real client did.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """One interface to the trio, asyncio and blocking clients, so that a workload is written once for all."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine

@@ -3,8 +3,6 @@
 The same checker therefore applies. etcd transactions have no label, so each writes one to ``ETCD_LABEL_KEY``.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Callable

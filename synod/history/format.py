@@ -9,8 +9,6 @@ The checker must be independent of the system under test: only the recording cli
 workloads import from ``journal``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

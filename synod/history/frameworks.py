@@ -9,8 +9,6 @@ Like ``placements``, it reads only the commits and shares no code with the sched
 * A removed framework leaves no records behind at the end: see ``leftovers``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from math import inf

@@ -8,8 +8,6 @@ and the counter rises by one at a time. This catches a bug that the journal and 
 have in common.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any

@@ -10,8 +10,6 @@ Like ``placements``, it reads only the commits and shares no code with the sched
 * When a job ends, each of its attempts has an outcome.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ recorded, may have granted any lease, and revoked any that has no keys afterward
 until an accepted offer, an expiry or a key shows what it has been since the last foreign commit.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Mapping

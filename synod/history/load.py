@@ -7,8 +7,6 @@ checker covers them all. Workers pause between operations, because the aim is ma
 interleavings, not throughput.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -6,8 +6,6 @@ every version, so any past revision can be queried, and it is written to be obvi
 correct rather than fast.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

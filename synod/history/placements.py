@@ -5,8 +5,6 @@ the claims of its tasks and holds equals its registered capacity, its tasks neve
 that, no port is allocated twice, and no task is on two instances.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any

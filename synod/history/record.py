@@ -7,8 +7,6 @@ response arrives. A recorded interval therefore contains the real one, and the c
 real-time constraints produce no false positives.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading

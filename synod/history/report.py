@@ -1,7 +1,5 @@
 """The checker's report: the earliest violation, the operations involved and the preceding nemesis events."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from enum import Enum

@@ -1,7 +1,5 @@
 """Records a call of ``transact`` as its function sees it: each run's reads and writes, and the call's end."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import threading

@@ -1,7 +1,5 @@
 """Compares what one run of a transaction's function read with the reference model."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from heapq import merge

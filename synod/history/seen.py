@@ -1,7 +1,5 @@
 """Revisions observed by clients over time: the lower bound for any operation invoked later."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs ``transactors`` on a recorded client that they share, under trio, under asyncio or in threads."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

@@ -1,7 +1,5 @@
 """Checks of a single tail: no gaps, reordering or duplicates; a filtered tail must match the commit log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import NamedTuple

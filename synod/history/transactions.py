@@ -4,8 +4,6 @@ An offer's own conditions are ignored here, because a client that states them wr
 offer only tells which commit belongs to which run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from synod.history.format import (

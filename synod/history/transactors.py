@@ -4,8 +4,6 @@ Its functions read concurrently, and several workers share one client. The accou
 the workloads ``bank`` and ``lists``, so they meet those clients' offers, and have the same invariants.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

@@ -22,8 +22,6 @@ transact-…            errors in what a transaction's function sees, by each cl
 rules for every offer. Keys are reused, so that the cost of checking stays bounded.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from contextlib import suppress

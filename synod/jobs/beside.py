@@ -8,8 +8,6 @@ A shell or Python therefore reads the submitted text and is told the file's path
 whole file at once gets the file, if that is unchanged. All else runs as a hidden file in the directory.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shlex

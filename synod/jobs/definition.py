@@ -3,8 +3,6 @@
 The API checks them further, as it does for those calls. Every function raises ``Unfit``.
 """
 
-from __future__ import annotations
-
 import math
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Reads a job from a file: YAML, JSON or a script. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

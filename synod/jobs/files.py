@@ -1,7 +1,5 @@
 """Chooses the files that go with a job, and reads them. Blocks."""
 
-from __future__ import annotations
-
 import glob
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Decides which files are not sent: hidden ones, and what Git or ``.synodignore`` ignores. Blocks."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -5,8 +5,6 @@ job's file. That may be missing or closed to it, and many commands do not need i
 empty one, and its log says why, as in Slurm.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

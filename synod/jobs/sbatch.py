@@ -1,7 +1,5 @@
 """Splits a script's ``#SBATCH`` lines into options, and refuses those that Synod cannot obey. PURE."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Callable, Collection, Container, Iterator

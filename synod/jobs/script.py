@@ -1,7 +1,5 @@
 """A script as a job of one step: its ``#SYNOD key=value`` lines are the keys of a job file. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

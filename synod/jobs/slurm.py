@@ -1,7 +1,5 @@
 """A script's ``#SBATCH`` lines as keys of a job file, and the variables that it expects of Slurm. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shlex

@@ -6,8 +6,6 @@ refusal also leaves a file, by which the task fails when the script ends. What c
 text is refused at submission.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import suppress

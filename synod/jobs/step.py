@@ -1,7 +1,5 @@
 """One entry under ``tasks:``: when, where and how often it runs. Every function raises ``Unfit``. PURE."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Collection, Mapping
 from dataclasses import replace

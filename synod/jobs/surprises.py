@@ -1,7 +1,5 @@
 """Warnings and refusals for a script or job file that would not behave as its author expects. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections import deque

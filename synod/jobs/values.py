@@ -1,7 +1,5 @@
 """The keys and values of a job file. Every function raises ``Unfit``, which begins with the place. PURE."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Collection, Mapping

@@ -1,7 +1,5 @@
 """Variables and command lines, as job files write them. PURE."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Health and readiness checks of a local cluster's API process."""
 
-from __future__ import annotations
-
 import socket
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """boto3 for the API of a local cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The balancers of a local cluster. Number N serves at 127.0.0.N, so that several have the same ports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -15,8 +15,6 @@ everything) confuses nobody: a process is believed to run only if the pid still 
     DIR/logs/node-1.log   what node 1 wrote to its standard output and error
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

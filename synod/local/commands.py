@@ -1,7 +1,5 @@
 """Command lines of a local cluster's processes: the arguments after ``synod`` for each."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pathlib import Path

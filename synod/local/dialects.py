@@ -1,7 +1,5 @@
 """The programs of a local cluster that serve another system's API: see ``kinds.DIALECTS``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Detects Docker and HAProxy on this machine, which ``synod up`` then uses by default."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Growing a cluster on this machine while it runs: each new node is added, started and promoted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ The kernel's own signal at a parent's death would not do: it comes when the star
 not reach tasks, which outlive their agent on purpose.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -4,8 +4,6 @@ All is on one disk, so nobody needs a join token: certificates are signed by the
 apart from the processes' data, so a node that loses its folder can still ask to be let in again.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Whether the agents of a local cluster run tasks with an image as plain processes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Drops the agents of a local cluster whose container instances were removed: they are of no more use."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A further kind takes a row here, and an option of ``synod up`` that calls ``Loca
 then given an identity and a port for its metrics, and is started, shown, killed and stopped like the others.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

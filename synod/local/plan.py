@@ -1,7 +1,5 @@
 """The plan of a local cluster: its processes, their locations and identities. ``cluster`` runs them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ The directory itself keeps its mode: it may hold other things, and tasks of othe
 Agents close their directories themselves.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

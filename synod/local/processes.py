@@ -6,8 +6,6 @@ through a pidfd that was opened before that was compared: it cannot reach anybod
 late it comes. Where the kernel has no pidfd the check and the kill are two steps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Health and readiness checks of a local cluster's agents, schedulers and API."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Collection, Sequence

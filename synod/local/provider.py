@@ -6,8 +6,6 @@ Its agents are in the cluster's plan, so ``synod down`` stops them and ``synod u
 They share the machine with every key of the cluster. So those that serve a team's ECS cluster are confined.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

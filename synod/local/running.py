@@ -3,8 +3,6 @@
 It reads what it needs of ``cluster.json`` (see ``state``), and nothing else has to be imported.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import NamedTuple

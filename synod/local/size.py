@@ -1,7 +1,5 @@
 """The CPU and memory of each agent of a local cluster: its share of this machine."""
 
-from __future__ import annotations
-
 from agent.host.size import Size, measure
 
 CPU_LEAST, MEMORY_LEAST_MIB = 256, 128

@@ -1,7 +1,5 @@
 """A process's start time, which distinguishes it from every other that had or will have its pid."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from journal.util.files import exists

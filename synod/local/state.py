@@ -5,8 +5,6 @@ time; and it is only believed as far as it can be checked (``ProcessRef``), so a
 crash of everything or a reboot, misleads nobody.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """Finds and stops the tasks under a local cluster's directory, which outlive their agents."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Status of a local cluster's nodes: their processes, and the status that they report."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any

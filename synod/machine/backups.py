@@ -1,7 +1,5 @@
 """A server's scheduled snapshots, their copies on another machine, and its copy of the cluster's keys."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ An old journal and a restored one are kept inside it: that is the disk with room
 only with its ``CURRENT``, which therefore goes first and comes last: no node runs on half of one.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 import uuid

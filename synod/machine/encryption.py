@@ -3,8 +3,6 @@
 The choice is a value of ``--wireguard`` in the journal. Data of 1.1.0: a cluster may have none.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path

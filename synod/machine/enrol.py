@@ -1,7 +1,5 @@
 """Sets up a machine's identities and its node: as the first of a cluster, or with a join token."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

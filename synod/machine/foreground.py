@@ -5,8 +5,6 @@ the process that holds ``run/lock``, starts programs. Other commands change the 
 A supervisor takes over the programs of one that was killed.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

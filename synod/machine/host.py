@@ -1,7 +1,5 @@
 """Inspects this machine: its address, its name, systemd, Docker and free ports."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

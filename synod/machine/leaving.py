@@ -1,7 +1,5 @@
 """Lists a cluster's machines and removes one: from the cluster, and by uninstalling on the machine."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The interface of process managers that keep a machine's programs running, and its systemd version."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess

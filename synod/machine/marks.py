@@ -5,8 +5,6 @@ so. The machine therefore lists the marks that it has seen with *short* revision
 ``EPOCH_S``. Version 1.0 lists none. The list is not in ``machine.json``, which 1.0 would then refuse.
 """
 
-from __future__ import annotations
-
 from journal.snapshots.restore import counts_from_epoch
 from journal.util.files import exists
 from synod.machine.folder import MachineFolder, replace_file

@@ -1,7 +1,5 @@
 """Refuses a machine's upgrade while something runs that this release does not work with."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from agent.process.files import attempt_folder

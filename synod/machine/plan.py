@@ -1,7 +1,5 @@
 """A machine's configuration, and the options with which each of its programs runs. PURE."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from journal.util.endpoints import endpoint_of

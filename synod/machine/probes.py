@@ -1,7 +1,5 @@
 """Readiness probes of this machine's programs. They need neither the journal nor a role."""
 
-from __future__ import annotations
-
 from journal.security.credentials import TRUSTED
 from journal.util.files import exists
 from synod.local.api import health

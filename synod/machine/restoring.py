@@ -5,8 +5,6 @@ one, and from that of any other restore, is a mark (``journal.model.witness``). 
 it follows, and starts its programs with it. It goes over only to a later one.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Each server's record in the journal, at ``synod/machine/NAME``, and a machine's journal client."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 

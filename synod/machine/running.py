@@ -1,7 +1,5 @@
 """Starts and restarts a machine's programs, and does periodic maintenance while they run."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 

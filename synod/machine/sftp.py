@@ -1,7 +1,5 @@
 """Copies a server's backups to another machine with OpenSSH's ``sftp``, configured as for root."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path, PurePosixPath

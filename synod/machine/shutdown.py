@@ -6,8 +6,6 @@ machine has a second unit, which outlasts the agent's. It leaves the note too, a
 which stops what is left.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -4,8 +4,6 @@ One stands for several join tokens, whose secrets are derived from its own: one 
 that it admits. The cluster knows only those, so a token that is edited gives no further role.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import zlib

@@ -1,7 +1,5 @@
 """The lock in the journal by which one server at a time is upgraded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 

@@ -4,8 +4,6 @@ An even number of voters tolerates no more failures than one less, and has one m
 the second and the fourth server wait as learners for the next one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

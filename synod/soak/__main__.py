@@ -1,7 +1,5 @@
 """``python -m synod.soak``: see ``synod.soak.run``."""
 
-from __future__ import annotations
-
 import sys
 
 from synod.soak.run import main

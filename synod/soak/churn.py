@@ -1,7 +1,5 @@
 """The load of a soak test: creates things through the API, each under a new name, and deletes them again."""
 
-from __future__ import annotations
-
 import base64
 import json
 import random

@@ -6,8 +6,6 @@ buffer that fills and is flushed, and rejects a steady climb. A sawtooth whose p
 rejected, too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

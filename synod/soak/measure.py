@@ -1,7 +1,5 @@
 """Samples the disk space, memory and open files of a local cluster's processes, and its records."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Draws the series of a soak test as an SVG file: a panel for each quantity, a line for each process."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from synod.soak.judge import Series, growth

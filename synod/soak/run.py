@@ -4,8 +4,6 @@ Exit code 0: everything levelled off. 1: something grew, a process exited or a c
 here. The cluster runs in namespaces of its own, on a tmpfs that goes with them.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ It is a blocking face of the chaos runs' ``Harness``, which runs under trio in a
 may use it under any event loop, or none, and faults go on while the test blocks.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """trio in a thread of its own, for callers that block. ``trio.from_thread`` would refuse a trio test."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future

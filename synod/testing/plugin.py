@@ -4,8 +4,6 @@ Its entry point has the name of this module. So ``-p`` and ``pytest_plugins`` ma
 registered once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING
 

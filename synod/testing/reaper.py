@@ -4,8 +4,6 @@ This file is also the program between the caller and the command. As a subreaper
 A process group would not do: a daemon leaves it, and the command would lose the terminal.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -4,8 +4,6 @@ The program is the real one; only its steps towards the outside are wrapped: eac
 machine could lose its power.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

@@ -1,7 +1,5 @@
 """Two agents with both runtimes, on one Docker engine. The first one began with processes alone."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A confined agent beside a node, started as `synod init` says; and confined containers."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

@@ -1,7 +1,5 @@
 """A new agent directory gets the safe defaults, and an old one keeps what it had."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace

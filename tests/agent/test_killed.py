@@ -4,8 +4,6 @@ Each life of the agent ends at the next step; the life after it takes up what wa
 more to do. In the end no container ran twice, none is left over, every claim was released once.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Other builds of Python, kernels without pidfds, and a cluster on IPv6."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

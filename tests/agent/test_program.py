@@ -1,7 +1,5 @@
 """The agent as a program: a real node, real processes, real signals."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -3,8 +3,6 @@
 To add a runtime, add it to ``RUNTIMES``.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Memory, swap and stopping: one table of cases, for processes and for containers."""
 
-from __future__ import annotations
-
 import math
 import os
 import time

@@ -1,7 +1,5 @@
 """Volumes are what the definition says, or the task is refused: data does not vanish."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A journal, agents and schedulers in one thread on virtual time, with containers in memory."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager

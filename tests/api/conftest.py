@@ -3,8 +3,6 @@
 Tests share it: each uses a cluster (in ECS's sense) of its own, or only looks at its own tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

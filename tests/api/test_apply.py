@@ -1,7 +1,5 @@
 """`synod apply` against the API: what files describe is there, and a second time nothing changes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

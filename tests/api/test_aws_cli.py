@@ -1,7 +1,5 @@
 """The command lines that AWS's own slides show, through an unmodified aws-cli."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Programs that people deploy with, unmodified: they compare, wait, and read what the API tells them."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A Compose file's secrets and placement, from the file to the journal, behind the API's gate."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Mesos frameworks and their tasks in commands, events, DescribeTasks and the console."""
 
-from __future__ import annotations
-
 import pytest
 from botocore.awsrequest import AWSRequest
 

@@ -4,8 +4,6 @@ Each request is a good one about things that exist, but for one place of its mod
 into its handler as that value lets it. ``SYNOD_HOSTILE_VALUES=1000`` tries every value in every place.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Which steps would wait even in an idle cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from api.commands.job_fit import never_fits

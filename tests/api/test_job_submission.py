@@ -1,7 +1,5 @@
 """Submitting a job, and the life of its task definitions: a real journal, on virtual time."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace

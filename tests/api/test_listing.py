@@ -1,7 +1,5 @@
 """Every paginator, unchanged: all pages together are the listing, and nothing is in it twice."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

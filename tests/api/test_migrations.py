@@ -1,7 +1,5 @@
 """No release starts before its command has succeeded on the service's data. On virtual time."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Users' patterns mean what they meant to Python's matchers, and one request's work on them is bounded."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """``synod pool``'s operations, the events of decisions, and the metric, on virtual time."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from math import inf

@@ -1,7 +1,5 @@
 """A project's numbered releases, and rolling back among them. On virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

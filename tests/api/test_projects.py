@@ -1,7 +1,5 @@
 """Projects behind the API's gate, with schedulers and agents, on virtual time."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from pathlib import PurePosixPath

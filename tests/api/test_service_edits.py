@@ -1,7 +1,5 @@
 """What the options of ``synod service create`` and ``update`` make of a task definition."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A record that is read on demand and cannot be decoded is set aside by name, not taken for absent."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Teams in one cluster: who is charged, maximums, confinement, and ``synod quota``."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from dataclasses import replace

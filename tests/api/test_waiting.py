@@ -1,7 +1,5 @@
 """What an operation says while it waits."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 

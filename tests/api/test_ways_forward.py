@@ -1,7 +1,5 @@
 """What cannot work is refused at once, and the refusal says what to do instead."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster import keys

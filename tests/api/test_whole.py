@@ -4,8 +4,6 @@ Driven by an unmodified boto3 alone. The Docker agents are in a cluster of their
 tests' cluster stays as it is.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

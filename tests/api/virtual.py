@@ -1,7 +1,5 @@
 """API processes on a real node in one thread, on virtual time. botocore writes requests and reads answers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

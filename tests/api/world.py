@@ -1,7 +1,5 @@
 """What the tests of the API share: API processes, unmodified clients, and things to make with them."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import io

@@ -1,7 +1,5 @@
 """One cluster that requires identities: a node, an agent, a scheduler, the API, a balancer."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A gRPC server to be a target. As a program it is a task: it serves at the port that its agent gave it."""
 
-from __future__ import annotations
-
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A service behind real balancers, and a real CA for its hosts."""
 
-from __future__ import annotations
-
 import http.client
 import http.server
 import socket

@@ -1,7 +1,5 @@
 """Let's Encrypt's test CA, with a DNS server in which every name is 127.0.0.1."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -3,8 +3,6 @@
 Arguments: the ports, with commas, then the source addresses. They are added to the namespace's loopback.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Real balancers and HAProxies in front of real servers and tasks."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

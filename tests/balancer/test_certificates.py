@@ -1,7 +1,5 @@
 """A certificate that could not be opened is asked for again."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 from balancer.certificates import Certificates

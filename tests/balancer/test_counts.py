@@ -1,7 +1,5 @@
 """From HAProxy's counters to metrics."""
 
-from __future__ import annotations
-
 import json
 
 import click

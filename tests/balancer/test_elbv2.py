@@ -1,7 +1,5 @@
 """ELBv2 with unmodified boto3: answers, defaults, errors, waiters; and a balancer's identity."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """HAProxy refuses a whole configuration for one line. So it has to take whatever the API takes."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """gRPC and HTTP/2 through real HAProxies, with grpcio at both ends."""
 
-from __future__ import annotations
-
 import queue
 import random
 import sys

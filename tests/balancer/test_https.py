@@ -1,7 +1,5 @@
 """``--https`` with real balancers and a real CA, pebble."""
 
-from __future__ import annotations
-
 import http.client
 import http.server
 import json

@@ -1,7 +1,5 @@
 """When certificates are ordered and forgotten, and when plain requests are redirected."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Renewal changes the CA of all hosts here, so it has a cluster of its own."""
 
-from __future__ import annotations
-
 import ssl
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Whom a load balancer admits: a real HAProxy, and clients at the addresses of a namespace of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """A project's HTTPS label moves between services, behind two real balancers, under constant requests."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import ExitStack, contextmanager

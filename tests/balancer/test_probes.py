@@ -1,7 +1,5 @@
 """The balancer's own checks, on virtual time."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

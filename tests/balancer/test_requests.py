@@ -1,7 +1,5 @@
 """What real HAProxies match, send on and repeat, however a request is spelled."""
 
-from __future__ import annotations
-
 import http.client
 import random
 import re

@@ -1,7 +1,5 @@
 """Which target gets which slot, what its health is, and what never reaches HAProxy."""
 
-from __future__ import annotations
-
 import fnmatch
 import random
 import re

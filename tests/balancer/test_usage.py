@@ -1,7 +1,5 @@
 """The histories of real balancers and a real agent, read as a scheduler reads them."""
 
-from __future__ import annotations
-
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor, wait

@@ -1,7 +1,5 @@
 """What the tests of real balancers share: servers to be targets, and short ways through the API."""
 
-from __future__ import annotations
-
 import http.client
 import http.server
 import itertools

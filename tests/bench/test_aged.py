@@ -1,7 +1,5 @@
 """The case ``aged``: its past lies where it measures, and leaves the live keys of a new journal."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from rich.console import Console

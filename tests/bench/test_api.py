@@ -1,7 +1,5 @@
 """The row ``api`` asks what it says it asks, and takes no wrong answer for a fast one."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from pathlib import Path

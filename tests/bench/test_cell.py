@@ -1,7 +1,5 @@
 """Cells of the rows ``placement`` and ``mixed`` on real nodes and schedulers, as small as can be."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``make bench-compare`` on real clusters: this tree beside itself."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The benchmark's histories: what is put, under which identity."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The row ``placement`` counts what it says it counts, and notices books that do not add up."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """The benchmark's readers and writers: what they find in bytes, and what they send."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgpack

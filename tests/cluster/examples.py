@@ -1,7 +1,5 @@
 """A cluster at work, with a record of every kind that is replicated or that a controller reads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster import keys

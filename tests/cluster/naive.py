@@ -4,8 +4,6 @@ The tests of the cluster's rules run on it, so that they show what the *offers* 
 it shares no code with ``journal.space``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any

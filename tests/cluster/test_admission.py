@@ -1,7 +1,5 @@
 """A scheduler with a provider admits and revokes the agents of its pools, and no other identity."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.access.admission import GRANTED, PERMANENTLY, binding_key, grant_key, instance_for

@@ -1,7 +1,5 @@
 """The rules for an application's identity, without a node."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

@@ -1,7 +1,5 @@
 """The command before a release runs as it is written, with its service's data."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from dataclasses import replace

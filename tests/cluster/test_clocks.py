@@ -1,7 +1,5 @@
 """Which clock is believed, which processes count as missing, and what is done about times in the future."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What a confined agent refuses, and that placement says so."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """The contract of every controller, on a real journal and virtual time: a key that is denied, raises or
 always conflicts delays no other, is listed with its error, and recovers."""
 
-from __future__ import annotations
-
 import random
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A lazy state answers as an eager one does, and decodes only what it is asked about."""
 
-from __future__ import annotations
-
 import inspect
 import random
 from collections.abc import Callable, Mapping

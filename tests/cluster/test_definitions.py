@@ -1,7 +1,5 @@
 """Task definitions keep all that ECS has, claim what ECS claims, and are refused where they cannot run."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

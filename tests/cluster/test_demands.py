@@ -1,7 +1,5 @@
 """What a definition asks of an instance by itself: its file systems, and the machine that it is made for."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

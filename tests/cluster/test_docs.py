@@ -1,7 +1,5 @@
 """What the pages say of the cluster's records, status, queries and tables is what the code has."""
 
-from __future__ import annotations
-
 import re
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A shared state: one tail, many readers, each woken by the revision that it waits for."""
 
-from __future__ import annotations
-
 from collections import deque
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The health of tasks, services and balancers, on histories that the real scheduler and balancers write."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

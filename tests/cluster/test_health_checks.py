@@ -1,7 +1,5 @@
 """Which health checks a definition may have, and what they demand of an agent."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A day of samples: merging, the file, and what clocks and disks can do to them."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Containment never misses an excess, a reduced document fails closed, and trust policies are evaluated."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

@@ -1,7 +1,5 @@
 """Every index says what a scan over everything says, and a page costs what it holds."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A record that is set aside is logged once, and listed until it is repaired."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """A key is made in one way, and comes apart in one way."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

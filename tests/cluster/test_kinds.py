@@ -1,7 +1,5 @@
 """One declaration per kind of record, and what follows from it."""
 
-from __future__ import annotations
-
 import pytest
 
 from api.auth.policy.principals import user_key

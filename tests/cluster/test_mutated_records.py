@@ -5,8 +5,6 @@ balancer's decision then run on the state, and must not raise. If the record is 
 serve must also be left alone.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections import Counter

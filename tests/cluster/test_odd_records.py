@@ -1,7 +1,5 @@
 """What a role may write into its own keys must not harm those who read it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import permutations
 from math import inf, nan

@@ -1,7 +1,5 @@
 """Authorization covers every part of an offer. A new part, or a new kind of mutation, needs a row here."""
 
-from __future__ import annotations
-
 from inspect import signature
 from random import Random
 from typing import NamedTuple, get_args

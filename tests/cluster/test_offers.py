@@ -5,8 +5,6 @@ after each commit nothing is oversubscribed, and what is left and what is claime
 what was registered. Then each rule is taken out of the offers, and the machine must notice.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

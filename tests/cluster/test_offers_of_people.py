@@ -1,7 +1,5 @@
 """Offers of the API and the service scheduler: what each stands on, and what it refuses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 So what ``test_offers`` shows on the naive one holds on the real one.
 """
 
-from __future__ import annotations
-
 import random
 
 from hypothesis import given

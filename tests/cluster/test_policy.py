@@ -1,7 +1,5 @@
 """What each role may do with the cluster's records: the page says it, and the rules do it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache

@@ -1,7 +1,5 @@
 """What somebody who waits for a service is told, on histories of the real scheduler."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster.records import LastStatus

@@ -1,7 +1,5 @@
 """The cluster query language: what it reads, what it means, and how it says what is wrong."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

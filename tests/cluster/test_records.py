@@ -1,7 +1,5 @@
 """Records keep ECS's names, what a later version added, and nothing that breaks their form."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """Which release `synod service rollback` and the console return to, by a real journal's history."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

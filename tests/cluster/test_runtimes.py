@@ -1,7 +1,5 @@
 """Which runtime a task gets, and which instances take it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path

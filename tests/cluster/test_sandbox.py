@@ -1,7 +1,5 @@
 """What a sandboxed definition is, what contradicts it, and where it is placed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

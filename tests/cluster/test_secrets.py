@@ -1,7 +1,5 @@
 """What task definitions refer to, what is missing of it, and who may open it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """SQL finds what the state says, and does nothing else."""
 
-from __future__ import annotations
-
 import json
 import random
 

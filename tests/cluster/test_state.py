@@ -1,7 +1,5 @@
 """``ClusterState`` is the same however it was fed, and one bad record does not stop it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

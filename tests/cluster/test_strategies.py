@@ -1,7 +1,5 @@
 """Base first, then by weight; and what ECS refuses."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

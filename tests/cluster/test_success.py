@@ -1,7 +1,5 @@
 """Every reader of a task's end agrees on whether it succeeded."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 import pytest

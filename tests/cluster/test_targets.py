@@ -1,7 +1,5 @@
 """Which tasks are the targets of load balancers, and how they are."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster import keys, offers

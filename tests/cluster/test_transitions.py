@@ -1,7 +1,5 @@
 """The tables of legal changes, pair by pair."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.records import DesiredStatus, InstanceStatus, LastStatus

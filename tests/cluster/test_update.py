@@ -1,7 +1,5 @@
 """The two ways to update a record, against a real journal."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """From agents' histories to metrics and ``synod top``, on virtual time."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import suppress

@@ -4,8 +4,6 @@ A client is named like its package: at conda-forge (``conda.txt``), at npm, at P
 With ``--client-table PAGE``, a run that reaches every test also writes the table at the end of that page.
 """
 
-from __future__ import annotations
-
 import json
 import string
 import subprocess

@@ -7,8 +7,6 @@ other file after ``--- PATH``. The title ``refused, WORDS`` says that both refus
 them again: ``python -m tests.conformance.compose_corpus PATH-OF-DOCKER-COMPOSE``.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A cluster of ``synod up``, and the programs of one environment that find it as AWS's clients do."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """PostgreSQL servers, each run by a Patroni."""
 
-from __future__ import annotations
-
 import json
 import pwd
 import shutil

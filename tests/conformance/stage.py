@@ -1,7 +1,5 @@
 """Three nodes, and the means to run programs that were written for etcd against them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """An unmodified Airflow runs a DAG of Batch jobs, and shows their logs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Our reading of Compose files beside that of `docker compose config`."""
 
-from __future__ import annotations
-
 import pytest
 
 from api.files.json_text import InputInvalid

@@ -3,8 +3,6 @@
 Containers report to files in ``out``, beside their Compose file.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

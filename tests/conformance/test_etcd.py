@@ -1,7 +1,5 @@
 """Programs that were written for etcd, unmodified, on three nodes whose leader is killed under them."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import signal

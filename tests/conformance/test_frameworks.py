@@ -4,8 +4,6 @@ Each agent has a host name and a scratch directory of its own, as a machine has:
 data by them. A host name is a loopback address, so that it resolves.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

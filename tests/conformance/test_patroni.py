@@ -1,7 +1,5 @@
 """Patroni keeps PostgreSQL's leader in the journal: Debian's version, and the current one."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Unmodified Spark on the pool of docs/guides/integrations.md, as a tenant."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack, closing
 from pathlib import Path

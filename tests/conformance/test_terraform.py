@@ -4,8 +4,6 @@ Every directory of ``terraform`` is a module with the variable ``v``. All go thr
 that the provider's waits overlap. ``TERRAFORM="ecs queues"`` in the environment selects some.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """OpenTofu with a team's key."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing, suppress
 

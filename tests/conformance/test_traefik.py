@@ -1,7 +1,5 @@
 """An unmodified Traefik finds a service's tasks through the API."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

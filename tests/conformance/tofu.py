@@ -1,7 +1,5 @@
 """Runs OpenTofu in one directory, with the providers from conda-forge. It downloads nothing."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """How the AWS provider imports each type of resource, and what it cannot learn by that on AWS either."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

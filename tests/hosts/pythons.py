@@ -3,8 +3,6 @@
 ``test_installations.py`` then needs no network. All is kept in ``build/hosts``.
 """
 
-from __future__ import annotations
-
 import shutil
 import tomllib
 

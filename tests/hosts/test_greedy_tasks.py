@@ -4,8 +4,6 @@ The machine is a control group (version 1) with one core: three nodes and an age
 timeouts. The agent sees that group as the root of the hierarchy. Its limits protect the host.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

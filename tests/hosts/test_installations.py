@@ -3,8 +3,6 @@
 Each is installed in ``/opt/synod``, as the manual says, but the test has its own ``/opt``.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

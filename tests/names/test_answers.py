@@ -1,7 +1,5 @@
 """From tasks to DNS replies, which dnspython reads."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from ipaddress import IPv4Interface

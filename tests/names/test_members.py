@@ -1,7 +1,5 @@
 """Networks across machines, from a task's records to a query's answer and the firewall's rules."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 

@@ -1,7 +1,5 @@
 """The label of networks, and that placement never puts members where they cannot reach each other."""
 
-from __future__ import annotations
-
 import cProfile
 import random
 from dataclasses import replace

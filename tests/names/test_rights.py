@@ -1,7 +1,5 @@
 """A team cannot take the names of others, neither through Cloud Map nor through its own services."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """The DNS server on real sockets, before a resolver of the test's own."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Interface
 from pathlib import Path

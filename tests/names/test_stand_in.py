@@ -1,7 +1,5 @@
 """The process that answers while an agent is away, and how agents take turns with it."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Services that name what only AWS has are kept if an operator accepts that, until names are used here."""
 
-from __future__ import annotations
-
 import pytest
 
 from api.aws.errors import ApiError

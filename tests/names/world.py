@@ -1,7 +1,5 @@
 """A cluster of records with the name ``web.shop.test``, and a resolver beyond it."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What the documents name is there: tests, planted bugs, files."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

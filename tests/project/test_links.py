@@ -1,7 +1,5 @@
 """What the manual names is there: pages, headings, files, commands with their options, events of the log."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The project's own rules hold, and what enforces them is shown to catch a breach."""
 
-from __future__ import annotations
-
 import pkgutil
 import re
 import shutil

@@ -1,7 +1,5 @@
 """What released versions left behind (``make.py``), unpacked."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import tarfile

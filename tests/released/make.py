@@ -15,8 +15,6 @@ The release runs in namespaces of its own, so its data holds no name or id of th
 recordings protect nothing else. Releases 0.1.0 and 0.2.0 need a Python that has ``os.pidfd_open``.
 """
 
-from __future__ import annotations
-
 import importlib
 import io
 import json

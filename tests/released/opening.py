@@ -1,7 +1,5 @@
 """What the tests need to open a recording at another time and place."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from pathlib import Path

@@ -3,8 +3,6 @@
 Run as a program it describes the packages on ``PYTHONPATH``, which may be of another release.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import pkgutil

@@ -1,7 +1,5 @@
 """Print the stored form of the records of the source tree in the working directory, a fact on each line."""
 
-from __future__ import annotations
-
 import importlib
 import re
 from collections.abc import Iterator

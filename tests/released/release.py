@@ -1,7 +1,5 @@
 """Run the commands of a release's source tree."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The three nodes and two agents that a release left (``recorders/nodes.py``) open whole."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

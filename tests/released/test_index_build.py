@@ -1,7 +1,5 @@
 """The index of live keys and the log's summaries are built for a directory of 1.0.0, despite kills."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

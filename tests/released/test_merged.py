@@ -1,7 +1,5 @@
 """The Compose projects that 0.2.0 applied (``recorders/merged.py``) move over with their data."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

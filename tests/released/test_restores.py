@@ -1,7 +1,5 @@
 """Revisions rise from one restore under the old id to the next, also after one by 1.0.0."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from pathlib import Path

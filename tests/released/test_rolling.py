@@ -1,7 +1,5 @@
 """Nodes of the latest release and of this version are one cluster, so they are replaced one at a time."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal import sync

@@ -1,7 +1,5 @@
 """What the release ran plain becomes secure, by the steps of docs/guides/security.md."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 from collections.abc import Sequence

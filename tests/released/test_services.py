@@ -3,8 +3,6 @@
 The recorded addresses are used as they are: each of root's workers has a network of its own.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ started again from today's source, as docs/guides/upgrading.md describes.
 ``tests/hosts/test_upgrades.py`` runs the same test in other ways.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

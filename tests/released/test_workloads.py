@@ -1,7 +1,5 @@
 """The jobs, shares, pools, roles and alarms that a release wrote (``recorders/workloads.py``) go on here."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import partial

@@ -4,8 +4,6 @@ Holds, slots, the agents' waiting and the scheduler are the real ones. Machines 
 they may, so that a port comes back as soon as anything lets it.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from dataclasses import dataclass, field, replace

@@ -1,8 +1,6 @@
 """Services on the journal's own fold, on virtual time: instances that fail, agents that are slow, and any
 number of scheduler copies that lag, crash and collide. Every accepted step is checked as it is folded."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Since when agents are away is written down once, by whichever copy of the scheduler is first."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The dry run says all reasons, and the least change, which is shown to be one."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

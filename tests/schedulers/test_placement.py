@@ -1,7 +1,5 @@
 """Placement never plans more than there is, says why not, and agrees with a naive twin."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import replace

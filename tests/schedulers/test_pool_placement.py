@@ -1,7 +1,5 @@
 """Placement by a capacity provider strategy: of a plan, of services and of jobs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

@@ -1,8 +1,6 @@
 """Runs that wait for capacity, on a real journal and real agents, on virtual time: three copies of the
 scheduler that are killed at random, and nothing is placed twice."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from pathlib import Path

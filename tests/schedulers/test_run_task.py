@@ -1,7 +1,5 @@
 """Placing against real nodes: schedulers compete, verdicts get lost, and nothing is placed twice."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """When schedules are due, against clocks that are read minute by minute."""
 
-from __future__ import annotations
-
 import calendar
 import random
 from datetime import UTC, date, datetime, timedelta

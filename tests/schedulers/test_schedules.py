@@ -1,7 +1,5 @@
 """Schedules on virtual time: what is due runs, once, whoever is there to start it and whenever."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

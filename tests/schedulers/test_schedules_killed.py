@@ -1,7 +1,5 @@
 """Real schedulers, under enforced roles, all of which get SIGKILL while runs are being decided."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """The scheduler SDK: on a real journal on virtual time, and its example as a program on real processes."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Which services are deployed anew because a secret of theirs was exchanged."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

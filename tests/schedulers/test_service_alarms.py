@@ -1,7 +1,5 @@
 """Deployments that watch alarms, on virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

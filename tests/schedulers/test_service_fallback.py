@@ -1,7 +1,5 @@
 """What a service falls back on when no deployment was completed, or the completed one is not the newest."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

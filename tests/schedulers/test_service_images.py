@@ -1,7 +1,5 @@
 """A deployment runs one image digest, on machines that each resolve a moving tag by themselves."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 

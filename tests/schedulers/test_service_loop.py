@@ -1,8 +1,6 @@
 """The service scheduler's loop against a real journal and real agents, on virtual time: three copies,
 killed at random, while services are created, updated and deleted."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

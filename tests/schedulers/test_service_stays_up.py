@@ -1,8 +1,6 @@
 """What runs is given up only for what is better: bad releases, and things that all tasks depend on and
 that fail, against services that are to stay up."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """What the service scheduler decides, case by case, on the journal's own fold."""
 
-from __future__ import annotations
-
 import cProfile
 import pstats
 from collections import Counter

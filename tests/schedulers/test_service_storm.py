@@ -3,8 +3,6 @@ lost and back; tasks that fail; people who update, scale, drain and stop. After 
 bounds are checked (``within_bounds``), and when the storm is over every service becomes what it should be.
 The same storms catch bugs that are planted."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The order that makes updates lossless, in storms that catch a bug planted in each of its rules."""
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,7 +1,5 @@
 """``python -m tests.sim``: simulate many seeds on all cores, or replay one seed."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

@@ -7,8 +7,6 @@ than ``SLACK``. C code (LevelDB, msgpack, gRPC) and waiting are not measured: se
 the modules that ``setup.py`` has compiled, so there are baselines for both forms.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

@@ -4,8 +4,6 @@ They hit at most ``spoiled_max`` nodes per run, always the same minority. A disk
 is saved (``Host.earlier_accepted``) for the checker that counts how many disks held a value.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

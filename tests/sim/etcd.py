@@ -4,8 +4,6 @@ Both branches begin by reading all keys. That read and the writes are recorded f
 The choice of branch is verified here, against that read, and so is a count of the keys.
 """
 
-from __future__ import annotations
-
 import operator
 import random
 from collections.abc import Callable, Sequence

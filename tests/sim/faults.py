@@ -4,8 +4,6 @@ To add a kind, write an async function that injects it once, add an option for i
 and list it in ``KINDS``. The fault must end by itself or be repaired by ``World.heal``.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Checks that a deposed leader's values, and refused membership changes, never take effect later."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import pairwise
 from typing import TYPE_CHECKING

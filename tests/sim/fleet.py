@@ -4,8 +4,6 @@ It has only a few clients, in low-traffic mode (``is_quiet``). They are told tha
 they back off as a large fleet would. During the outage, their handshakes time out.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 When disks fill among other faults (``faults.full_disk``), only safety and progress after healing are checked.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -9,8 +9,6 @@ mutants are in the ``planted_*`` modules; ``mutants`` is the command.
 mutant at the cost of about one run each, and searches only if a change has made that seed miss.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Bulk imports over bandwidth-limited links, and checks of their cost."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import trio

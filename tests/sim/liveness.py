@@ -4,8 +4,6 @@ The other nodes keep their faults from the fault phase, and get new permanent on
 TigerBeetle's: healing everything hides each bug that a restart or a restored link would cure.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Clients that contend for one lock through ``recipes.lock``. ``Watch.locked`` checks each new holder."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

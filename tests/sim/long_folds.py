@@ -5,8 +5,6 @@ between its real ones. Each uses up a turn, advances the clock that ``Folding`` 
 next turn by the same amount.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from journal.errors import JournalError

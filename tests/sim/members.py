@@ -6,8 +6,6 @@ never fewer voters than ``VOTERS_MIN``; refused changes are retried later.
 A removed node is shut down immediately, later, or never; if it keeps running it must not disrupt the cluster.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

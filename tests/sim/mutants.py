@@ -3,8 +3,6 @@
 The exit status is 1 if any bug is not caught within its allowed number of seeds.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

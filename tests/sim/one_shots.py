@@ -4,8 +4,6 @@ No library retries for them, so every refusal from a node must be accurate on it
 only the request numbers of the follower that forwards them prevent those from being applied twice.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from functools import partial

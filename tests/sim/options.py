@@ -5,8 +5,6 @@ them a little: many bugs need one kind to be frequent and another to be absent (
 "Swarm Testing", 2012). Limits are drawn too, because small ones expose edge cases.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Any

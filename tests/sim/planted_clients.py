@@ -1,7 +1,5 @@
 """Planted bugs that clients can see: in leases, locks, offer outcomes, long folds and the etcd API."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.client.leases import Lease

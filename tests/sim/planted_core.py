@@ -1,7 +1,5 @@
 """Planted bugs in the Paxos core, the node, the fold and the client. ``hunt.py`` runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

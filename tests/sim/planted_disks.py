@@ -1,7 +1,5 @@
 """Planted bugs in membership changes, snapshots, log trimming and disk repair. ``hunt.py`` runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Planted bugs in how followers forward calls to the leader. ``hunt.py`` runs them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Planted bugs in the handling of full disks. ``hunt.py`` runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

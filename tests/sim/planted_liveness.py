@@ -1,7 +1,5 @@
 """Planted bugs that show only in idle clusters, on slow hardware, or under faults that are never healed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from journal.client.send_window import SendWindow

@@ -1,7 +1,5 @@
 """Planted bugs in ``transact``. The journal handles each offer correctly, so only the runs show them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Planted bugs that let one iteration of a node's event loop do unbounded work. ``turns.py`` catches them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

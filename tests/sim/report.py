@@ -1,7 +1,5 @@
 """Formatting of results: one line for a passing run, and a per-node log in columns for a failing one."""
 
-from __future__ import annotations
-
 import textwrap
 
 from synod.testing.sim.agenda import Line

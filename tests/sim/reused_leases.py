@@ -1,7 +1,5 @@
 """A workload that revokes leases and grants their ids again, often just as they expire or are renewed."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """One simulation run: start a cluster and its clients, inject faults, heal, and check the result."""
 
-from __future__ import annotations
-
 import re
 import time
 import traceback

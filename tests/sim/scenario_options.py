@@ -1,7 +1,5 @@
 """Random selection of the additional workloads (``scenarios.py``) that a run has besides its main clients."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import TYPE_CHECKING

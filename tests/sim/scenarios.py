@@ -1,7 +1,5 @@
 """Scenarios: additional clients, each of which exercises one feature. Select with ``--set scenarios=a,b``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The nodes' configuration in a run: limits that are small enough for a few clients to reach."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from journal.limits import Limits

@@ -1,7 +1,5 @@
 """The simulator catches every planted bug. Like ``make mutants``, but at about one run per bug."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.sets import long

@@ -1,7 +1,5 @@
 """Simulator tests for ``make test``: a few seeds, determinism, and regression seeds."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

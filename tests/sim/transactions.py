@@ -1,7 +1,5 @@
 """Clients whose workers share them, and make transfers, list appends and scans through ``transact``."""
 
-from __future__ import annotations
-
 import trio
 
 from synod.history.shared_clients import SharedClient

@@ -5,8 +5,6 @@ not timed. Each kind has a per-turn budget in ``Limits``, and starting more work
 a violation. The last unit may exceed the budget, because an entry or a message is processed as a whole.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace

@@ -6,8 +6,6 @@ exception; each records a ``Violation``, which ends the run. The clients' observ
 end, by ``synod.history``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 These are production clients over faulty connections. All their requests and responses are recorded.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The simulated cluster, with the checkers of its nodes' internals."""
 
-from __future__ import annotations
-
 from synod.testing.sim import world
 from tests.sim.finality import Finality
 from tests.sim.options import Options

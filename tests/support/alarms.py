@@ -1,7 +1,5 @@
 """Alarms for tests."""
 
-from __future__ import annotations
-
 from cluster.records.alarms import Alarm, Comparison
 from cluster.records.metrics import Metric, MetricQuery
 

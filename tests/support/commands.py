@@ -1,7 +1,5 @@
 """The commands' parameters, without running any command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs controllers in tests: in the real runtime, or by hand without a journal."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
 

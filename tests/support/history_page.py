@@ -1,7 +1,5 @@
 """Checks a history with the independent checker written from docs/reference/history-format.md alone."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Commands on a cluster under fault injection, and its voters."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from typing import Any

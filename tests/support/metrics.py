@@ -1,7 +1,5 @@
 """Fetches and reads Prometheus metrics."""
 
-from __future__ import annotations
-
 import re
 import urllib.error
 import urllib.request

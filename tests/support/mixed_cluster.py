@@ -1,7 +1,5 @@
 """A cluster with processes of a release beside those of this version."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

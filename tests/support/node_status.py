@@ -1,7 +1,5 @@
 """A node's status with plausible values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from journal.status import NodeMember, NodeStatus

@@ -1,7 +1,5 @@
 """Sockets of another user, opened without a second process. Needs root."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 

@@ -1,7 +1,5 @@
 """``until`` for conditions that cost a whole command or a call of the API."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The README's commands and files, for the tests that run them."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Starts the nodes of a restored cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import signal

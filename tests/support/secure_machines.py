@@ -1,7 +1,5 @@
 """The machines of a secure cluster, as directories and processes."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Small disks, and ways to fill them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Runs the lines of a page of the manual."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Task definitions with pinned volumes."""
 
-from __future__ import annotations
-
 from cluster.records import ContainerDefinition, DockerVolume, MountPoint, PortMapping, TaskDefinition, Volume
 
 DATA = "shop_data"

@@ -1,7 +1,5 @@
 """Waiting for what has no event of its own, such as the state of another process."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Ports that are chosen for a local cluster."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from synod.local.kinds import KINDS

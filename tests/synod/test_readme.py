@@ -1,7 +1,5 @@
 """The README's commands and its client work as they stand, with the tests' own engine, image and ports."""
 
-from __future__ import annotations
-
 import sys
 
 from tests.support.readme import check_steps, furnish

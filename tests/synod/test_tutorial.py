@@ -1,7 +1,5 @@
 """docs/tutorials/from-image-to-url.md works as it stands, with the tests' own engine, image and ports."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """A repository that restic opens at once. With a key of its own making, each command begins with scrypt."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """What is decided about backups: when they start, what stops, what is kept, and who may do what."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

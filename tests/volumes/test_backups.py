@@ -1,7 +1,5 @@
 """Backups by the real restic, on a cluster under TLS: two agents with Docker, and one that runs processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

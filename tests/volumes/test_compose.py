@@ -1,7 +1,5 @@
 """Compose projects in containers, by the commands."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Volumes on two Docker engines, under TLS, with each process's own permissions."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """What an agent makes of a volume's directory, and of the data that a new volume is to start with."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A project's service stays with the volumes that an agent has created for its image: on virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

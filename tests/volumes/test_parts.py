@@ -1,7 +1,5 @@
 """Archives, inventories, and the volumes of Compose files."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

@@ -1,7 +1,5 @@
 """A task runs where its pinned volume is, or waits and says why: on the journal's fold, on virtual time."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

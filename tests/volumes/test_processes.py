@@ -1,7 +1,5 @@
 """Volumes of the process runtime, on a cluster without TLS; and moves that do not get to their end."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import time

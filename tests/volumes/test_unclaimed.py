@@ -1,7 +1,5 @@
 """A Docker volume that the cluster has not claimed is a copy only for those who would mount it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A cluster of real processes, and the ways in which the tests of volumes use it."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Advice in a team's access-denied error: which resources of that kind it owns, and what to do. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 

@@ -1,7 +1,5 @@
 """The built-in policies ``admin``, ``read-only`` and ``team``, made of each service's part. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import Any

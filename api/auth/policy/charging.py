@@ -6,8 +6,6 @@ Whatever starts tasks, now or later, calls ``payer_of`` and has the payer ``chec
     run = payer.run(QueuedRun(...), definition)
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """Permissions that a call requires: actions on resources. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

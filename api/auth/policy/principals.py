@@ -9,8 +9,6 @@
 Whoever tails the journal sees the first, and nothing of the second.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase

@@ -4,8 +4,6 @@ Team ``web`` owns what is named ``web-…``, which would include everything of a
 the longer name win would move secrets between teams whenever a user comes or goes, so the pair is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 

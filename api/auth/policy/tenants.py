@@ -7,8 +7,6 @@ A listing is refused too, unless it asks with ``on_own_work`` and filters what i
 ``tests/api/auth/test_tenants.py`` tries every operation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cluster.arn import Arn

@@ -4,8 +4,6 @@ Mostly those of its statements. But some restrictions follow from who the caller
 no team and has none of its author's Denies. So what is allowed only with such a restriction is left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """The interface that each wire protocol implements. PURE."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Any, ClassVar

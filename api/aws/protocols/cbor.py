@@ -3,8 +3,6 @@
 ``cbor2`` is imported by the first such request: most processes never see one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from hashlib import sha256

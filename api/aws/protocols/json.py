@@ -1,7 +1,5 @@
 """AWS's JSON protocol: ``POST /``, the operation in ``X-Amz-Target``, request and response in JSON. PURE."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping

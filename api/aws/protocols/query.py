@@ -3,8 +3,6 @@
 What is nested is named by its way there: ``Tags.member.2.Key=env``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, ClassVar
 

@@ -4,8 +4,6 @@ Parameters are in the path, the query, headers and the body; answers in the stat
 shapes' ``location`` says which is where, and their ``payload`` which member is the whole body.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

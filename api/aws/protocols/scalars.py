@@ -1,7 +1,5 @@
 """Numbers, times and blobs as text: in a query, a header, a path, an XML element. PURE."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

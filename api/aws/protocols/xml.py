@@ -4,8 +4,6 @@ Written as text and not by ElementTree, which lets through characters that XML c
 take a carriage return for a line feed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Consistency checks across a project's keys, after its files are merged. PURE."""
 
-from __future__ import annotations
-
 import difflib
 import graphlib
 import itertools

@@ -1,7 +1,5 @@
 """Merges a project's files into one document: override files, ``extends`` and ``include``. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

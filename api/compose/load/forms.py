@@ -6,8 +6,6 @@ drops what is empty; it comes last, or a later file's default would replace an e
 All raise ``Unfit``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Hashable, Mapping
 from dataclasses import field

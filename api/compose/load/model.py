@@ -1,7 +1,5 @@
 """Builds the model of a project: its name, its active services, and what Compose adds to them. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections import ChainMap

@@ -1,7 +1,5 @@
 """Every key of a Compose file, with its form. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable

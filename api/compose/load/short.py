@@ -1,7 +1,5 @@
 """The short syntax of ports, mounts, devices, hosts and commands. PURE."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The source of a project's files and variables. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Compose's strings, numbers, times, sizes and paths, each as ``docker compose config`` prints it. PURE."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable

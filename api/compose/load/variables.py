@@ -1,7 +1,5 @@
 """Docker Compose's interpolation and its env files, by the rules of its reference. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections import ChainMap
 from collections.abc import Mapping

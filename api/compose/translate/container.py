@@ -1,7 +1,5 @@
 """Translates a service's image, command, user, privileges, health check and logging. PURE."""
 
-from __future__ import annotations
-
 import math
 import re
 from difflib import get_close_matches

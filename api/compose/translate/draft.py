@@ -1,7 +1,5 @@
 """Intermediate state of one Compose service while it is translated to a container definition. PURE."""
 
-from __future__ import annotations
-
 from dataclasses import field, replace
 from typing import Any
 

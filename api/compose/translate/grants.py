@@ -3,8 +3,6 @@
 A definition has a config's content, but only refers to a secret: the values travel beside it.
 """
 
-from __future__ import annotations
-
 import base64
 import posixpath
 import stat

@@ -1,7 +1,5 @@
 """Translates a service's start dependencies, restart policy and update settings. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple

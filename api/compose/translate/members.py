@@ -1,7 +1,5 @@
 """Assembles a project's members from its Compose services, and orders them. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from graphlib import CycleError, TopologicalSorter

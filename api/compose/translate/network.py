@@ -1,7 +1,5 @@
 """A service's ports, and the names by which the others find it. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Set
 from dataclasses import replace

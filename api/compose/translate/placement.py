@@ -4,8 +4,6 @@ A node is an instance, and its labels are the instance's attributes. Constraints
 so a change of them is a release, which moves the tasks.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Detects a file's implicit reliance on container names, or on one Docker engine. PURE."""
 
-from __future__ import annotations
-
 from api.compose.translate.draft import Draft, Drafts
 from cluster.syntax.networks import TRAEFIK_NETWORK
 

@@ -1,7 +1,5 @@
 """Translates a service's resource limits and reservations: CPU, memory, processes, devices. PURE."""
 
-from __future__ import annotations
-
 from api.compose.translate.draft import Draft
 from api.compose.translate.section import Section
 from api.files.shape import said

@@ -1,7 +1,5 @@
 """A mapping of the model that remembers which of its keys were read. PURE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The keys of Compose's reference that have no effect here, by their paths without names. PURE."""
 
-from __future__ import annotations
-
 
 def _under(path: str, effects: dict[str, str]) -> dict[str, str]:
     return {f"{path}.{key}": effect for keys, effect in effects.items() for key in keys.split()}

@@ -3,8 +3,6 @@
 The names and labels of volumes are how their data is found again: they must never change.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from dataclasses import replace

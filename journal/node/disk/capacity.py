@@ -12,8 +12,6 @@ As free space shrinks, a node
 Measuring may block, so it runs outside the node's loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final, NamedTuple

@@ -8,8 +8,6 @@ None of this affects safety. Quorums are unchanged, and to Paxos a resting node 
 A wrong decision here costs only space or time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Compacted records are deleted in small steps between other work; ``reclaim`` the
 index of live keys and the summaries of the log are built in such steps too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial

@@ -5,8 +5,6 @@ writes trigger merges. A full disk takes no writes, so it would stay full. This 
 worker thread and one piece at a time, so that the node can stop between pieces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import Final

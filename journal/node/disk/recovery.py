@@ -1,7 +1,5 @@
 """Startup recovery: loads the log, the key space and the Paxos state from storage."""
 
-from __future__ import annotations
-
 import random
 
 from journal.intake.entry_check import EntryValidator

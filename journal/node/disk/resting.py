@@ -1,7 +1,5 @@
 """Decides when a node with a full disk stops storing entries (*rests*) and resumes. See ``full_disks``."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

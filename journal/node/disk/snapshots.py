@@ -1,7 +1,5 @@
 """Connects ``journal.snapshots`` to a node: serves snapshots, and installs one if the node lags too far."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Protocol

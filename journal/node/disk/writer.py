@@ -16,8 +16,6 @@ crash only means folding those slots again. The records are written once there i
 has made the old values obsolete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import Protocol

@@ -4,8 +4,6 @@ A node that is catching up receives entries faster than it can fold or write the
 For backpressure it stops requesting more at ``learned_bytes_max`` (``Paxos.is_backlogged``).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

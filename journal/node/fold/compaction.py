@@ -4,8 +4,6 @@ The leader enforces the limits on age and revision count. Disks differ, so each 
 itself, and requests a compaction in its heartbeat replies if its history is too large (``DiskSpace``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ So a slot whose cost depends on the key space is folded in steps (``Space.fold_i
 loop iterations. Meanwhile clients see the previous slot's state, and the node keeps answering its peers.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

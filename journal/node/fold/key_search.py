@@ -8,8 +8,6 @@ A key that one offer created and deleted again has no record, although the commi
 serves only readers that can do without such changes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush

@@ -18,8 +18,6 @@ ones. A reader that has passed many stops short of decoding more: otherwise each
 one stretch ahead of the one before, and evict what the last of them still need.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque

@@ -4,8 +4,6 @@ Ages come from the node's monotonic clock, so a jump of the wall clock while it 
 revisions from before startup are dated by the log's timestamps, relative to the last of those.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import accumulate

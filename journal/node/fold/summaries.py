@@ -11,8 +11,6 @@ The ``summarizer`` writes them in the background. A summary is optional: where o
 readers pass over the log (``log_index``). It is deleted with its first slot, since it may hold values.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ It follows the fold at a short distance, in small steps. Its position is stored 
 covers whatever was folded without it: before a crash, while the disk was low, or by an earlier release.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from contextlib import suppress

@@ -10,8 +10,6 @@ Commits are identical whether they come from the buffer or from the log: ``journ
 both from the entry and the outcome that the fold recorded for it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple

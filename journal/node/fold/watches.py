@@ -9,8 +9,6 @@ False positives are possible, false negatives are not: keys of rejected offers m
 the whole slot. The tail then reads the commits and filters them individually.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 

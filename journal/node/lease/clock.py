@@ -23,8 +23,6 @@ each tick scans a bounded number of leases, and overdue ones can still be renewe
 in batches.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from itertools import chain, islice

@@ -6,8 +6,6 @@ late, or the leader defers a handshake. An ordinary failover shows neither sign 
 grace period is bounded, so the leases of dead holders do expire.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 

@@ -1,7 +1,5 @@
 """Leases at the leader: renewed without journal writes, and expired by an offer."""
 
-from __future__ import annotations
-
 from collections import ChainMap, Counter
 from collections.abc import Callable, Container, Sequence
 

@@ -5,8 +5,6 @@ the TTL but does not affect safety. The response also shows that this node reach
 is not stuck. That is why a quiet client (``ClientConfig.is_quiet``) needs no other liveness check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

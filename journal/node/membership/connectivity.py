@@ -5,8 +5,6 @@ its streams, and which peers it receives from. It reports that, with the remedy 
 only: a partition or an outage of the other nodes looks the same, and is temporary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from journal.status import PeerStatus

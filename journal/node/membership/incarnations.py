@@ -16,8 +16,6 @@ This is a second line of defence. It cannot detect a directory restored from an 
 does), nor a node that lost its directory before any of the remaining peers had connected to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from journal.errors import Disowned, JournalError, WrongCluster

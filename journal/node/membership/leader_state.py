@@ -1,7 +1,5 @@
 """Read-only queries of the Paxos core: the current leader, live peers, the best successor. PURE."""
 
-from __future__ import annotations
-
 from journal.errors import NotLeader, Unavailable
 from journal.node.config import NodeConfig
 from journal.node.membership.incarnations import Identities

@@ -1,8 +1,6 @@
 """Leadership transfers and membership changes at the leader, both asynchronous. A transfer waits until
 another node leads; a change, until a majority of the resulting voters is known alive (``PendingChange``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

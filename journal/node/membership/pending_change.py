@@ -6,8 +6,6 @@ need no disk, and an idle node cannot know that its disk hangs, so a majority of
 stored an entry since the request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from journal.errors import JournalError

@@ -1,7 +1,5 @@
 """Queue of control entries (membership changes, compactions, no-ops) and their callbacks. PURE."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

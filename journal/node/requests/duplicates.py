@@ -5,8 +5,6 @@ mistake would therefore get "accepted" for a write that never happens. The fold 
 versions must decide alike, so the leader checks the verdict against the log before it responds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -7,8 +7,6 @@ is below the *forgotten floor*: one above the revision at which a forgotten clie
 advances the revision by one with an offer that changes nothing.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from journal.errors import JournalError, Overloaded

@@ -17,8 +17,6 @@ An overdue large batch may just be on a slow link, so a small *probe* is sent fi
 that it is not serving the batch, the batch is resent.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from dataclasses import field

@@ -1,7 +1,5 @@
 """The calls that only a leader can serve, and their wire encoding. PURE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import astuple
 from enum import IntEnum

@@ -3,8 +3,6 @@
 grpcio and TLS are imported only if they are used; those imports would take most of such a command's time.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ failure becomes one of ``journal.errors``.
 Batches share one Submit stream (``submit_stream``); everything else is a call of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Creates a connector for the transport of this process, and imports only that transport."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

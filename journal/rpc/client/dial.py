@@ -4,8 +4,6 @@ An abandoned handshake costs the node as much as a successful one. If every call
 handshake, a busy node would finish none, and a call with a short timeout could never use a slow link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

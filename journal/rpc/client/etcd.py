@@ -1,7 +1,5 @@
 """A blocking client of etcd's API, for etcd and for Synod's nodes alike. All its calls may be repeated."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 All calls to a node share one connection. Nodes of either transport accept this client.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from functools import partial

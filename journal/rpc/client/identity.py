@@ -3,8 +3,6 @@
 Calls block, so they suit threads and programs whose event loop has not started.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import time

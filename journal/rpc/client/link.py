@@ -1,7 +1,5 @@
 """Calls on a built-in HTTP/2 connection that reconnects when needed. Everything runs on trio."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from copy import copy

@@ -1,7 +1,5 @@
 """Conversion of protobuf responses to the journal's types."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

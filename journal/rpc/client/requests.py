@@ -3,8 +3,6 @@
 ``connection`` subclasses it for grpcio, and ``http2_connection`` for the built-in HTTP/2.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Decoding of scan and tail responses. Kept out of ``replies`` so that short commands need not import it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -5,8 +5,6 @@ failure. On a failure, a batch that was never written raises ``NotSent``; one wr
 raises ``Unavailable``, since its outcome is unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Dispatch of etcd's methods to their handlers, and the errors for unsupported methods."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The etcd handlers' interface to the node: permissions, views, offers with retries, response headers."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Callable, Iterable, Iterator

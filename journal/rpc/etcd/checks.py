@@ -1,7 +1,5 @@
 """Request validation that needs no stored state. Each check raises ``CallFailed``. No I/O."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from itertools import pairwise

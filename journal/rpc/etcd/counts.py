@@ -7,8 +7,6 @@ at a revision never change. Those at another revision follow from them and the k
 etcd keeps every key in memory for this. A block holds one key in ``BLOCK_KEYS``, and only for ranges in use.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Iterator

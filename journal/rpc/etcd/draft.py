@@ -1,7 +1,5 @@
 """The keys as an operation of a transaction sees them, after the earlier operations' writes. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from journal.offers import Put

@@ -1,7 +1,5 @@
 """etcd's errors. Its clients recognize them by status and text, so neither may differ. No I/O."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from journal import errors

@@ -13,8 +13,6 @@ ways to find them:
 A deletion without its previous value needs neither: its event has only the key and the revision.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Generator, Iterator
 from operator import itemgetter

@@ -3,8 +3,6 @@
 HTTP is served on trio and the handlers run on asyncio, in one thread (``journal.rpc.bridge``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

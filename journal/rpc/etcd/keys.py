@@ -1,7 +1,5 @@
 """Conversion of etcd's keys to the journal's. No request can name a key outside ``PREFIX``. PURE."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from journal.limits import KEY_BYTES_MAX

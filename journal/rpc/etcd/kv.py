@@ -1,7 +1,5 @@
 """etcd's KV service, optimistically: turn a request into a conditional offer, and retry after a conflict."""
 
-from __future__ import annotations
-
 from functools import partial
 from operator import itemgetter
 from typing import Any

@@ -1,7 +1,5 @@
 """etcd's Lease service, on the journal's own leases. ``keys.LEASES`` marks those that belong to this API."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext

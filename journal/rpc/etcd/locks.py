@@ -4,8 +4,6 @@ So their access checks and limits apply. The keys are those of Go's ``concurrenc
 has ``{name}/{its lease in hex}``, and the oldest of these keys holds the lock, or leads.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """The read-only methods of etcd's Cluster and Maintenance services: member list, status and alarms."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from journal.rpc import methods

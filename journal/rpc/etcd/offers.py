@@ -5,8 +5,6 @@ same certificate share a client id, and their offers from one loop iteration sha
 values go under a second id, so that in a ``FairQueue`` an import does not hold up the other callers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from random import SystemRandom

@@ -6,8 +6,6 @@ conditions: they are read afterwards, at the revision before the commit (``resul
 therefore reads nothing first, and never conflicts.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from journal.intake.compares import Compare, Test, deferred

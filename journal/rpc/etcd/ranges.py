@@ -4,8 +4,6 @@ A page in key order, ascending or descending, reads little more than its own key
 pass over the range, as in etcd.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from heapq import merge

@@ -1,7 +1,5 @@
 """Builds a transaction's response by replaying its actions on the revision before its commit. No I/O."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from journal.rpc.etcd import keys

@@ -3,8 +3,6 @@
 Storage has those versions by revision, not by key. Without the cache, each watch would decode all keys.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Generator
 from operator import itemgetter

@@ -4,8 +4,6 @@ Long operations are ``Steps`` generators that yield their cost in keys, and the 
 steps. So every read names its revision, and raises ``RevisionCompacted`` if that is compacted meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 

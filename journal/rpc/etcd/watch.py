@@ -6,8 +6,6 @@ share (``server.shares``), and waiting for it, or for the send budget, does not 
 watches. The one that is furthest behind goes first, so that they join up and share one pass over the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

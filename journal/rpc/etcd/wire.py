@@ -1,7 +1,5 @@
 """Responses that are put together from encoded pieces, since protobuf merges concatenated messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from io import BytesIO
 from itertools import pairwise

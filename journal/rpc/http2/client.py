@@ -4,8 +4,6 @@ Bytes from the node go into ``data_received``, and bytes for it come out of ``wr
 its response may each be one message or a stream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A message of a few kilobytes may expand to gigabytes, and a thousand of them may
 output is capped at the message size limit, and each loop iteration decompresses only one message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections import deque

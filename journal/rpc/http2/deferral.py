@@ -5,8 +5,6 @@ it. A busy node responds with a TLS alert, followed by the delay.
 Nothing authenticates that response, so the client bounds the delay.
 """
 
-from __future__ import annotations
-
 import struct
 
 from journal.fleet import DEFERRAL_S_MAX

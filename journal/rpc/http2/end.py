@@ -1,7 +1,5 @@
 """HTTP/2 logic common to client and server: frame parsing, header decoding and flow control. No I/O."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hpack import Decoder, HPACKError

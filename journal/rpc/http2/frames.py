@@ -1,7 +1,5 @@
 """Encoding and decoding of HTTP/2 frames (RFC 9113) and of gRPC responses."""
 
-from __future__ import annotations
-
 import binascii
 from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum

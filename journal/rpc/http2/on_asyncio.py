@@ -1,7 +1,5 @@
 """The built-in HTTP/2 client (``client``) on an asyncio socket, as used between peers."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

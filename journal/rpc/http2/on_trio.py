@@ -1,7 +1,5 @@
 """The built-in HTTP/2 client (``client``) on a socket under trio, with no helper thread."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Callable

@@ -5,8 +5,6 @@ together. Memory is bounded: the dispatcher limits calls and buffered requests a
 clients that do not read their responses are disconnected, and HTTP/2 flow control bounds the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import ssl

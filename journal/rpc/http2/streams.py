@@ -1,7 +1,5 @@
 """Async wrappers through which a handler reads and writes a call's streams."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

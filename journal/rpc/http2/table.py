@@ -4,8 +4,6 @@ Our header blocks neither fill the dynamic table nor refer to it. But a decoder 
 expects the next block to begin with a size update, and closes the connection otherwise.
 """
 
-from __future__ import annotations
-
 DEFAULT_TABLE_BYTES = 4_096
 """The HPACK table size until the remote SETTINGS give another. We never announce a larger one."""
 UPDATES_BYTES_MAX = 6

@@ -4,8 +4,6 @@ A node without an identity has no TLS. A client detects that when the node's fir
 record, or when the node closes the connection in response to the ClientHello.
 """
 
-from __future__ import annotations
-
 import ssl
 
 from journal.connection import Deferred, NotSent, NotTrusted

@@ -4,8 +4,6 @@ asyncio's own TLS costs three times as much per small message, and closes a reje
 an alert. Here an untrusted remote end receives the TLS alert that gives the reason.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Opening a stream to a peer over either transport, and reporting why it ended."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, closing

@@ -5,8 +5,6 @@
 ``has_newer``, which this release only sends.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache

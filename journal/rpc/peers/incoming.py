@@ -1,7 +1,5 @@
 """The receiving end of a peer's stream. It joins the parts of large parcels (batches of Paxos messages)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

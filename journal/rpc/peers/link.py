@@ -10,8 +10,6 @@
   since it may present a new one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from itertools import count

@@ -1,7 +1,5 @@
 """The writing end of a stream to a peer, on grpcio or on the built-in HTTP/2."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol

@@ -6,8 +6,6 @@ stream. A pong shows that both directions work and gives their combined latency,
 the peer's loop. The result is only reported to operators; no behaviour depends on it.
 """
 
-from __future__ import annotations
-
 import time
 
 from journal.rpc.pb import paxos_pb2 as px

@@ -12,8 +12,6 @@ in parts, and there are three FIFO queues (*lanes*), by priority:
 Paxos tolerates loss and reordering, so nothing here affects safety.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable
 from dataclasses import replace

@@ -20,8 +20,6 @@ a stale copy of its data, it stops voting (``repair.old_copies``).
 All of it runs on asyncio, in the node's own thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """A node's port on the built-in HTTP/2 server. It takes plaintext and TLS, gRPC and HTTP/1.1."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

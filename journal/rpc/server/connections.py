@@ -6,8 +6,6 @@ connection, or takes capacity reserved for peers or operators; failing that, the
 limit's name. So leaked connections lock nobody out, and busy ones lock out only other clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from functools import partial

@@ -3,8 +3,6 @@
 The listener admits a connection as usual, and hands it over to this module if its first bytes are HTTP/1.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar

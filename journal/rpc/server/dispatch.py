@@ -5,8 +5,6 @@ task of their own here: a client's batch goes straight to the node, and the resp
 the node's loop are sent together.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping

@@ -6,8 +6,6 @@ or too many responses are unread, the reader pauses, and HTTP/2 flow control app
 backpressure to the client.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -8,8 +8,6 @@ call's status and trailing metadata. Any other exception is a bug: it is logged 
 traceback and the caller sees INTERNAL.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import fields

@@ -1,7 +1,5 @@
 """The standard gRPC services used by generic tools such as grpcurl and load balancers: health, reflection."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any
 

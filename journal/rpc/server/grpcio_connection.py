@@ -4,8 +4,6 @@ The dispatcher responds without waiting, whereas grpcio takes one awaited operat
 has a queue of operations, which grpcio's task for that call performs, and a task that reads its requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

@@ -7,8 +7,6 @@ grpcio reports calls, not connections, so calls are grouped by the client's addr
 user. The user is looked up for each call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Closes connections of grpcio's server, which has no API for that, by shutting down their sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Iterable

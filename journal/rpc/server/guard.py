@@ -11,8 +11,6 @@ There are two kinds of rules:
 A plaintext caller, if plaintext is allowed at all, may do anything except impersonate an identity.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

@@ -4,8 +4,6 @@ The library expects the status to be set whenever it changes. Constant polling w
 so the polling task runs only while a client is watching.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any

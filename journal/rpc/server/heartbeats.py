@@ -1,7 +1,5 @@
 """Heartbeats in Status requests, and the list of them in the reply (``journal.model.heartbeats``)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 The rules are in ``journal.security``; this module reads the journal, submits offers and builds responses.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import time

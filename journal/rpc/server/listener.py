@@ -9,8 +9,6 @@ Agents and other low-traffic clients announce that their handshake can be deferr
 (``pacing``), so they neither use up the cap nor queue ahead of a peer, whatever its release.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

@@ -6,8 +6,6 @@ reserves nothing and only spreads the retries. Only authenticated handshakes are
 unauthenticated callers cannot shrink the window.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from math import inf
 

@@ -1,7 +1,5 @@
 """Server side of the Exchange RPC, which carries the streams from this node's peers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from journal.rpc import methods

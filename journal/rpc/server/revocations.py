@@ -3,8 +3,6 @@
 New connections are refused on admission (``listener``).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ revisions would each end their runs elsewhere and share none, so they end them w
 an encoding can be cut, one that starts within a cached run takes the rest of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -19,8 +19,6 @@ slow readers, so there are two brakes. Shares last their full time while readers
 again once enough of the expired ones have been taken after all.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

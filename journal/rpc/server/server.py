@@ -8,8 +8,6 @@ generic tools (grpcurl, load balancers). Health: ``""`` means that the node runs
 serves local reads; the Journal service's entry also requires a known leader.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable

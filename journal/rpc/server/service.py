@@ -1,7 +1,5 @@
 """Handlers for reads, leases, offer outcomes, status and administration."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -4,8 +4,6 @@ Yielding between two reads is not enough: the loop runs every ready task before 
 500 readers with 10 ms each delay a heartbeat by 5 s. A ``Share`` bounds all of its readers together.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Sequence

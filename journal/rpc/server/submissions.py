@@ -4,8 +4,6 @@ Packed batches pass through untouched, and so do their verdicts, unless the clie
 the current values of the keys that caused a rejection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import SystemRandom

@@ -9,8 +9,6 @@ A filtered tail sleeps until a commit matches it (``journal.node.fold.watches``)
 revisions in between from that message, or from a progress message, which tails send round-robin.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ They may only receive the reason for their refusal, or join the cluster (over TL
 They have their own limits, so they take no capacity from other callers.
 """
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple, cast
 

@@ -1,7 +1,5 @@
 """The Vault service: encrypts and decrypts secrets. The guard has already authorized each request."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from journal.errors import PermissionDenied, VaultClosed

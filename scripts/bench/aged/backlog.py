@@ -5,8 +5,6 @@ each row, and each serves one round, so nothing is cached. etcd has no such cach
 The last rows read a log whose summaries were deleted, as an earlier release has none, and built again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from itertools import islice

@@ -3,8 +3,6 @@
 Both sides are new clusters, and get the same requests from the same client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import ExitStack
 from functools import partial

@@ -5,8 +5,6 @@ cases with rounds a third as long. These write so much that the new journal is n
 replaced before the aged one is compacted, and all but the other cases are measured again.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """A server that ``aged-etcd`` calls through etcd's API, and the CPU time that this costs its cluster."""
 
-from __future__ import annotations
-
 import queue
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import ExitStack

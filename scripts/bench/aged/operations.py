@@ -1,7 +1,5 @@
 """The calls and recipes that are timed, one at a time. Each leaves the live keys as it found them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial

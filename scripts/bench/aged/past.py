@@ -1,7 +1,5 @@
 """Gives a journal a past that leaves no live key behind, in the ranges that the cases and the recipes use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import cycle, islice
 

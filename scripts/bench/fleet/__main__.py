@@ -1,7 +1,5 @@
 """The command line. Each fleet is measured by a process in namespaces of its own."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Three nodes, a scheduler, an API process, and agents in three zones. All speak TLS."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 One process connects to each node: ``python -m scripts.bench.fleet.handshakes IDENTITY ENDPOINT COUNT``.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

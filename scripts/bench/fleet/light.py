@@ -6,8 +6,6 @@ features, so no task subnet, and nothing that polls locally, so no ``Reachabilit
 after a fault.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

@@ -1,7 +1,5 @@
 """The fleet benchmark's scenarios and measurements, in order. Each scene adds to ``figures``."""
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The command line. Each round of each side is a process in namespaces of its own."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

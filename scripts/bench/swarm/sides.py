@@ -1,7 +1,5 @@
 """The same service under each orchestrator, on an engine of its own, behind HAProxy."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Sends requests at a steady rate and tracks the responses. Neither orchestrator is asked for progress."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The measurements. They know a side only by the commands that it runs."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import statistics

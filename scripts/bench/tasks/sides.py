@@ -1,7 +1,5 @@
 """Each side on one machine with a number of task slots, and a client that is connected before it is timed."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -5,8 +5,6 @@ namespace. Each boot is a new mount namespace, in which a file is bind-mounted o
 Use it only inside ``network.enclosed``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -3,8 +3,6 @@
 The journal must accept writes throughout. After each fault, the machine and the services must recover.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

@@ -3,8 +3,6 @@
 Anything not allowed here is checked as if there had been no fault.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Each is allowed one attempt and is pinned to that machine. A *witness* job runs 
 *greedy* job keeps filling the disk.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 

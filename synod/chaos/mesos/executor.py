@@ -3,8 +3,6 @@
 It appends a line to the file named by its argument when a task starts, and when it has finished its work.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import sys

@@ -5,8 +5,6 @@ each update before it is acknowledged. After any failure it resubscribes with it
 reconciles. Its calls also go to any master.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

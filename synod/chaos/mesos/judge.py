@@ -1,7 +1,5 @@
 """Checks the status updates that frameworks received, and their tasks' logs, against the commit log."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """The Mesos workload: starts and stops two masters and three frameworks in a local cluster."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

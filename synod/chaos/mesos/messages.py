@@ -1,7 +1,5 @@
 """Parts of Mesos's messages, as JSON. PURE."""
 
-from __future__ import annotations
-
 from typing import Any
 
 Json = dict[str, Any]

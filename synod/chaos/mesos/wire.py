@@ -1,7 +1,5 @@
 """A client for Mesos's scheduler and executor HTTP APIs, using only the standard library."""
 
-from __future__ import annotations
-
 import json
 import random
 import ssl

@@ -5,8 +5,6 @@ the agenda, which a single task processes. Times are rounded up to a grid, so th
 happen together: this gives fewer clock jumps and more coincidences.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

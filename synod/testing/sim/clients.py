@@ -3,8 +3,6 @@
 Faults are drawn at each request, not by the clock: a short program would end before the first one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

@@ -1,7 +1,5 @@
 """A node's simulated clock. It may run fast or slow, and jump forward as after a suspend."""
 
-from __future__ import annotations
-
 import trio
 
 from synod.testing.sim.agenda import Agenda

@@ -7,8 +7,6 @@ program's responsibility: it must use seeded generators, and must not
 iterate over sets of strings or of objects.
 """
 
-from __future__ import annotations
-
 import gc
 import heapq
 import itertools

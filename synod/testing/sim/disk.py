@@ -8,8 +8,6 @@ a checksum per batch, and drops a torn one). A full disk fails the write that do
 A bad block is worse than a lost record: LevelDB checksums its blocks, so the read fails.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Runs a node's event loop and timers from the simulator's event queue, which is cheaper than trio tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

@@ -5,8 +5,6 @@ be lost (the client then sees silence or a broken connection), or arrive long af
 client has switched to another node. A submit may also arrive twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from functools import partial

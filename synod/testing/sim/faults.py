@@ -1,7 +1,5 @@
 """The basic faults of nodes and their network. Each ends by itself, or with ``World.heal``."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 

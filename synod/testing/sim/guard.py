@@ -1,7 +1,5 @@
 """Stops a user's code that leaves the simulation: by real I/O, by blocking, or by never yielding."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A simulated machine and its node's lifecycle: start, kill, power loss, pause, graceful stop."""
 
-from __future__ import annotations
-
 import random
 import traceback
 from pathlib import Path

@@ -7,8 +7,6 @@ queued or dropped. The initiator also learns what the other end has recorded abo
 reopened.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from journal.errors import JournalError, WrongCluster

@@ -1,7 +1,5 @@
 """A simulated machine as the network sees it: its node's process, which may be down or paused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

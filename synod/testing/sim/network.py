@@ -4,8 +4,6 @@ An address (*place*) is a node's id, or a negative number for a client. Links ar
 cut in one direction only.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The hooks through which checkers see the inside of a simulated cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

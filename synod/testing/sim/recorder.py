@@ -1,7 +1,5 @@
 """An in-memory recorder of the clients' operation history, for the ``synod.history`` checker."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

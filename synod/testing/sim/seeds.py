@@ -1,7 +1,5 @@
 """Runs a user's scenario over many seeds, and reports the first that fails."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import random

@@ -1,7 +1,5 @@
 """The settings of a simulated cluster: its size, its network, and the rates of its faults."""
 
-from __future__ import annotations
-
 from journal.node import NodeConfig
 from journal.paxos.config import PaxosConfig
 from journal.types import NodeId

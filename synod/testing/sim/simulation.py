@@ -1,7 +1,5 @@
 """``Simulation``: what a user's scenario gets for one seed."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import random

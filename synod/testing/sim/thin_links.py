@@ -1,7 +1,5 @@
 """Bandwidth-limited links, fed by the production send queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

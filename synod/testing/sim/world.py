@@ -1,7 +1,5 @@
 """A simulated cluster: its hosts, their network, and the history of its clients."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 import trio

@@ -1,7 +1,5 @@
 """An agent whose certificate is not accepted says so and ends: it waits for no other journal to adopt it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

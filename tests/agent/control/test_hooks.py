@@ -3,8 +3,6 @@
 Real processes and containers are in ``test_both_runtimes.py``.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """An agent outlives records that it cannot decode, and releases no claim twice."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgpack

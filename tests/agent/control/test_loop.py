@@ -1,7 +1,5 @@
 """The agent against real nodes on virtual time: every way in which it, or the journal, may go away."""
 
-from __future__ import annotations
-
 import errno
 import random
 import shutil

@@ -1,7 +1,5 @@
 """The agent's hands on its machine, on virtual time: restarts, room, and a machine that refuses."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from pathlib import Path

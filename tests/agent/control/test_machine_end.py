@@ -1,7 +1,5 @@
 """The end of a machine is not a failure of its tasks."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """What many tasks cost an agent: offers, and work that must not grow with the tasks that it keeps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock

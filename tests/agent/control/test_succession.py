@@ -1,7 +1,5 @@
 """An agent whose journal was replaced: whom it follows then, and what becomes of its tasks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 from pathlib import Path

@@ -4,8 +4,6 @@ Claims are released exactly once, nothing is started twice, no exit code is lost
 knows dies with it; its folder, its containers and the journal stay.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """What is restored of Docker's rules, and what the agent adds. ``enclosed/engine.py`` has the packets."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Interface, IPv4Network
 

@@ -1,7 +1,5 @@
 """Which rules of a firewall an agent reports, and whether it still takes tasks."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 
 import pytest

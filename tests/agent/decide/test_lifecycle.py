@@ -4,8 +4,6 @@ The properties are judged by rules written down a second time, as plainly as can
 description: what is decided here is never used to judge itself.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Two agents choose the path between their machines, each alone, on a model of the network."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Which host ports count as dynamic. ``enclosed/private_ports.py`` has the packets."""
 
-from __future__ import annotations
-
 import pytest
 
 from agent.decide.private_ports import dynamic_bindings, dynamic_ports

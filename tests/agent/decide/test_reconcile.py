@@ -1,7 +1,5 @@
 """What the agent is told to do: rule by rule, then through a crash after each action."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

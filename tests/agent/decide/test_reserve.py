@@ -1,7 +1,5 @@
 """What a machine keeps from its tasks. ``tests/hosts/test_greedy_tasks.py`` puts it under load."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

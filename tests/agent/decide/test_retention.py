@@ -1,7 +1,5 @@
 """How long, and how many, stopped tasks an agent keeps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import trio

@@ -1,7 +1,5 @@
 """Which addresses, links, rules and routes there should be, on machines that are only described."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network

@@ -1,7 +1,5 @@
 """An agent and the holds of balancers: what waits for them, and for how long."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Network
 

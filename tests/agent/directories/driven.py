@@ -1,7 +1,5 @@
 """Real agents in a secure cluster. The test takes the job scheduler's part, and decides what runs where."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import shutil

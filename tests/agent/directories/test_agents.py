@@ -1,7 +1,5 @@
 """Checkpoints and outputs follow tasks between real agents: for processes, confined ones, and in Docker."""
 
-from __future__ import annotations
-
 import io
 import os
 import signal

@@ -1,7 +1,5 @@
 """What an archive may contain, whoever made it."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

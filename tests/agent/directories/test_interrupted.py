@@ -1,7 +1,5 @@
 """Jobs of real processes that are preempted, time out, or are restored; and agents that are not root."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

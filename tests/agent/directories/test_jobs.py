@@ -1,7 +1,5 @@
 """Job files with directories, through the scheduler, and ``synod job fetch``, in a secure cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """A keeper whose shared file system hangs, or whose own store is full."""
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import asynccontextmanager

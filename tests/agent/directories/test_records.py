@@ -1,7 +1,5 @@
 """What agents conclude from a job's records: which archives count, and which are deleted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

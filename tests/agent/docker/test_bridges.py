@@ -1,7 +1,5 @@
 """Containers' networks at one real engine, which two agents may share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace

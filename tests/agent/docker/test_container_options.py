@@ -1,7 +1,5 @@
 """A container's options hold on a real engine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

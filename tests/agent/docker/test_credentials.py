@@ -1,7 +1,5 @@
 """Credentials of registries: ``docker login``'s own, and those of credential helpers."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

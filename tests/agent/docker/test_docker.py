@@ -1,7 +1,5 @@
 """Containers at a real Docker engine: what of a definition reaches them, and what is told of them."""
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 import threading

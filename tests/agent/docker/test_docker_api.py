@@ -1,7 +1,5 @@
 """The client of the Docker engine, against a real engine."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 from collections.abc import AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """An engine that changes, or is silent: a small one of the test's own, which says what it is told."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Callable, Sequence

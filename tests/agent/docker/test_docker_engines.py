@@ -1,7 +1,5 @@
 """Engines unlike the tests' own: with systemd's cgroup driver, a newer API, or no live-restore."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """A restart of Docker is no failure of its containers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

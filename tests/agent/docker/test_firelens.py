@@ -1,7 +1,5 @@
 """Containers that hand their output to the router of their task, by a real engine."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """What containers are given besides their definition: secrets, environment files, and a login."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Docker is told which GPUs a container has, and no GPU is given to two tasks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Images at a real engine: the agent removes what it pulled and nothing uses, and nothing else."""
 
-from __future__ import annotations
-
 import gc
 import uuid
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A task with a network of its own: its machine reaches its address, its containers share localhost."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

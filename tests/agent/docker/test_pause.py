@@ -1,7 +1,5 @@
 """Containers of one task that share their processes and memory."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`synod up --balancer` in front of tasks with addresses of their own, and of a machine that falls silent."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Compose projects on the two machines of ``projects.py``."""
 
-from __future__ import annotations
-
 import psutil
 import pytest
 import trio

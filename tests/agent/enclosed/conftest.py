@@ -1,7 +1,5 @@
 """A machine that nobody else sees, and one outside of it. ``tests/harness/enclosure.py`` runs this."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

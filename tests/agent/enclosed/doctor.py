@@ -1,7 +1,5 @@
 """`synod doctor` beside an agent with both runtimes, whose tasks' network is then broken."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import AsyncMock
 

@@ -1,7 +1,5 @@
 """A container on Docker's bridge while the firewall is flushed and closed, and while Docker restarts."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from collections.abc import Iterator

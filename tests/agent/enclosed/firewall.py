@@ -1,7 +1,5 @@
 """A task's network while the firewall is flushed, closed, and joined by another table; a late address."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Security groups, with real connections between tasks: processes on two machines, Docker on a third."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import socket

@@ -1,7 +1,5 @@
 """The kernel's part in guarding host ports, and in choosing the tunnel's MTU."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

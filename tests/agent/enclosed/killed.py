@@ -1,7 +1,5 @@
 """SIGKILL to a real agent while it makes the networks of tasks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

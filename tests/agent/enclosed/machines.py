@@ -3,8 +3,6 @@
 ``groups.py`` runs these steps and its own on one cluster.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

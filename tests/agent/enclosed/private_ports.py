@@ -1,7 +1,5 @@
 """Who reaches a real agent's tasks: on a worker and on a lone machine, with and without nftables."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

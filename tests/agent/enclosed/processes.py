@@ -1,7 +1,5 @@
 """Processes with a network of their own: real namespaces, links, rules, packets and resolvers."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

@@ -3,8 +3,6 @@
 The engines keep their usual firewall rules, and forward nothing else.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@ The router also has a stateful firewall. Machine 2 has closed ports, and machine
 reverse paths strictly.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import stat

@@ -4,8 +4,6 @@ A puppet's process only relays connections to its agent. So the calls do come fr
 or in a container, and the test decides what is said, and when.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The executor API of real agents, with processes and with Docker."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """What an executor's calls cost its agent, whose event loop serves every other task too."""
 
-from __future__ import annotations
-
 import json
 import threading
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The ledger of a task inside an executor, and an executor's limits."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

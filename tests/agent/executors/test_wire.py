@@ -1,7 +1,5 @@
 """Calls of executors: what is read, and what is refused."""
 
-from __future__ import annotations
-
 import copy
 import json
 import random

@@ -1,7 +1,5 @@
 """The loop that repairs the machine's network, and the facts that an agent is built from."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from pathlib import Path

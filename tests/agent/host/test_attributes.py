@@ -1,7 +1,5 @@
 """What an agent says of its machine, in ECS's names."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An agent's directory is closed to other users from its start, without cutting off tasks."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import closing
 from dataclasses import replace

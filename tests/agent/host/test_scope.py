@@ -1,7 +1,5 @@
 """Where tasks live under systemd. Scripts stand in for systemd, and directories for version 2's groups."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

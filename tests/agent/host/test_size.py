@@ -1,7 +1,5 @@
 """How large a machine is found to be, on files as kernels write them."""
 
-from __future__ import annotations
-
 import pytest
 
 from agent.host.size import Size, measure, size_of

@@ -1,7 +1,5 @@
 """Built images without an engine: their names, who may have them, and what an archive may contain."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

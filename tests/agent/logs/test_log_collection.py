@@ -1,7 +1,5 @@
 """From a runtime's buffer into the store: each line once, whenever the agent is stopped."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import random

@@ -1,7 +1,5 @@
 """Lines that belong to one log event."""
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,7 +1,5 @@
 """What ``synod logs`` prints: all the lines asked for, as text, or a failure."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path

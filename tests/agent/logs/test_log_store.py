@@ -1,7 +1,5 @@
 """The store of log streams: pages, crashes, limits."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What containers wrote, line by line: each once and in order, whatever becomes of the files meanwhile."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any, cast

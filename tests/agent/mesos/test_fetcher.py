@@ -1,7 +1,5 @@
 """The fetcher in both runtimes: what it brings, and that it has no more rights than its task."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import lzma

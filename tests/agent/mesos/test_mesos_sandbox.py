@@ -1,7 +1,5 @@
 """The directory, variables and ports of a task with a Mesos sandbox, in both runtimes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

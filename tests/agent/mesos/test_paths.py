@@ -1,7 +1,5 @@
 """Any path that is given to ``/files``, against a naive reading of it and against a real sandbox."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Real agents of both runtimes and a master: /files, and a kill during a fetch and between probes."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

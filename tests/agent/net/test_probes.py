@@ -1,7 +1,5 @@
 """HTTP, HTTPS and TCP health checks: one probe against a server, and both runtimes making them."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """Without a firewall, a process's dynamic ports stay on loopback whatever address it asks for."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Containers as real processes: what is known of one never depends on the agent that started it."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """A process obeys the fields of its definition, or is refused by their names."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

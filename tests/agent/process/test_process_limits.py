@@ -1,7 +1,5 @@
 """What a process may have: memory, cpu, ulimits, user, ports, volumes, logs; and health checks beside it."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import resource

@@ -1,7 +1,5 @@
 """Sandboxes under bubblewrap, Docker and gVisor, behind one interface."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.dockerd import Dockerd

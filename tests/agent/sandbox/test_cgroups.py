@@ -1,7 +1,5 @@
 """A sandbox's control groups of version 2, on a directory that follows the kernel's rules."""
 
-from __future__ import annotations
-
 import errno
 import os
 from dataclasses import replace

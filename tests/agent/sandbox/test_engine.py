@@ -1,7 +1,5 @@
 """What is particular to sandboxes in Docker."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Each limit holds and is named, in every kind of sandbox."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """What is particular to processes under bubblewrap."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -1,7 +1,5 @@
 """What an agent tells programs on its machine."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

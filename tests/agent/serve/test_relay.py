@@ -1,7 +1,5 @@
 """Tasks' calls reach an API process that has registered, and nobody else, over real sockets."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import trio

@@ -1,7 +1,5 @@
 """What tasks use: from control groups of both versions, from processes, and from Docker."""
 
-from __future__ import annotations
-
 import os
 import time
 from types import SimpleNamespace as Stub

@@ -1,7 +1,5 @@
 """A cluster that accepts TLS only, and ``synod logs`` and ``exec`` on another machine than the task's."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """``synod logs`` and ``synod exec`` on real tasks of both runtimes, as a person types them."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """Commands in containers from another machine: both ends over a real port, with real containers."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import AsyncIterator

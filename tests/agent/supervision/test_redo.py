@@ -1,7 +1,5 @@
 """What is left of an agent's directory after a power loss: a copy of the device under a mounted ext4."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """The supervisor that containers share: its life, its death, its limits, and both ways to start a process."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -1,7 +1,5 @@
 """An access key as Basic authentication, on the ports that speak another system's API."""
 
-from __future__ import annotations
-
 import base64
 import json
 import random

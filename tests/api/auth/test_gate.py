@@ -1,7 +1,5 @@
 """Who is heard at the API: requests that botocore signed, on an application with nothing behind it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import AsyncIterator

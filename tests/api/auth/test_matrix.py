@@ -4,8 +4,6 @@ Requests are made from botocore's models and signed, so a new service is covered
 all about things named ``web``. What is expected is written down apart from the policies.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

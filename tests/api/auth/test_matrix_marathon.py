@@ -3,8 +3,6 @@
 The calls come from the port's own list, so a new one is tried without a line here.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import asynccontextmanager

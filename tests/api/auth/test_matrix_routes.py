@@ -3,8 +3,6 @@
 A new route is held to the usual rule unless ``OTHERWISE`` names it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """The Mesos master's calls and paths, by every kind of user, in a cluster that teams share."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Under ``synod up``, only an administrator gets tasks that run as the owner."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """A request that comes again: at the same API process, and at another one on the same journal."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

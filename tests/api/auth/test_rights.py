@@ -1,7 +1,5 @@
 """Policies, and what it takes to give a task something. ``test_matrix`` has every operation."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

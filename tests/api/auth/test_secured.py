@@ -1,7 +1,5 @@
 """Users, roles of tasks, secrets and exec in a cluster: TLS required, roles enforced, both runtimes."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

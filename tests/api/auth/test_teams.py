@@ -1,7 +1,5 @@
 """No team owns another's names."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import permutations
 

@@ -4,8 +4,6 @@ Requests are made from botocore's models and the lists of routes and commands, s
 line here. Each is aimed at the work of another team, at the operator's, and at the caller's own.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass

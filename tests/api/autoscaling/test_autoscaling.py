@@ -1,7 +1,5 @@
 """Application Auto Scaling with boto3, against real processes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """The kit's tags, pages and ARNs, and what the services make of them."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A new AWS service is one package and one line: here is one, made up, that the core has never heard of."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """Declared parameters: the notation, and every handler's declaration against the installed botocore."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any

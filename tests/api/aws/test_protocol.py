@@ -1,7 +1,5 @@
 """The protocol's other rules: the wire, ARNs, pages, texts with units."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -4,8 +4,6 @@ Random parameters of other services' operations are written as a client writes t
 answers are written here, and read as the client reads them. Errors too.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which service and operation a request asks for; and requests that make no sense."""
 
-from __future__ import annotations
-
 import random
 from urllib.parse import urlencode
 

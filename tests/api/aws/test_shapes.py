@@ -1,7 +1,5 @@
 """What the model says is checked, each kind of fault at its place; and answers are what the shapes say."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Signatures, against AWS's public vectors and against requests that botocore signs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 

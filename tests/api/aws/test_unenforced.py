@@ -1,7 +1,5 @@
 """A protection that Synod cannot give is refused by name, unless an operator has accepted it."""
 
-from __future__ import annotations
-
 import json
 import re
 from unittest.mock import AsyncMock

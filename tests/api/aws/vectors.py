@@ -6,8 +6,6 @@ times is written as HTTP joins it. Those with folded headers, which HTTP has no 
 normalized, which is S3's way, are left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple

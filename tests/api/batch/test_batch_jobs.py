@@ -1,7 +1,5 @@
 """Batch jobs from boto3, as real processes on a real cluster."""
 
-from __future__ import annotations
-
 import json
 import shlex
 

@@ -1,7 +1,5 @@
 """Batch on virtual time: what is refused, what a job becomes, its order, who may do what, and clean-up."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from contextlib import asynccontextmanager

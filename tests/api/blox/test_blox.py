@@ -1,7 +1,5 @@
 """Blox's two ports, with agents and service schedulers behind them, on virtual time."""
 
-from __future__ import annotations
-
 import base64
 import json
 from contextlib import aclosing, asynccontextmanager

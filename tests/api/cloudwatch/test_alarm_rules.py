@@ -1,7 +1,5 @@
 """Which state an alarm's data calls for."""
 
-from __future__ import annotations
-
 import pytest
 
 from api.cloudwatch.alarm_rules import PATIENCE_S, Reading, decide, end_at, window

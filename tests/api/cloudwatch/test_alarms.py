@@ -1,7 +1,5 @@
 """Alarms in API processes on a real node, on virtual time."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import asynccontextmanager, nullcontext

@@ -1,7 +1,5 @@
 """Alarms that controllers raise."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Users' and queues' metrics through API processes on a real node, on virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial

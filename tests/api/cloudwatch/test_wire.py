@@ -1,7 +1,5 @@
 """CloudWatch's three protocols, compressed bodies, and who may use which metrics."""
 
-from __future__ import annotations
-
 import gzip
 import random
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """What ``build:`` asks of `docker build`."""
 
-from __future__ import annotations
-
 import pytest
 
 from api.compose.builds import builds_of, with_images

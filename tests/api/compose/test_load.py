@@ -1,7 +1,5 @@
 """Reading Compose files: the corpus beside what Compose made of it, limits, and whatever else is written."""
 
-from __future__ import annotations
-
 import copy
 import json
 import random

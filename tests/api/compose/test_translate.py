@@ -1,7 +1,5 @@
 """What each key of a Compose file becomes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress

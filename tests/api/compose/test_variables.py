@@ -1,7 +1,5 @@
 """Every rule of Compose's reference for interpolation and for env files."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import suppress

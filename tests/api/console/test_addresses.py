@@ -1,7 +1,5 @@
 """Who is told where a service is reached."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import trio

@@ -1,7 +1,5 @@
 """What a person does and sees: Chromium, on one real cluster that requires TLS and keys."""
 
-from __future__ import annotations
-
 import random
 import re
 import time

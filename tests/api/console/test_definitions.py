@@ -1,7 +1,5 @@
 """Task definitions with their differences, and a service's earlier deployments."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

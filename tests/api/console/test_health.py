@@ -1,7 +1,5 @@
 """Nothing is green while it is broken: Chromium and the commands, on a real cluster of one node."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The terminal's screen, what goes over the wire, and what is packaged."""
 
-from __future__ import annotations
-
 import random
 import tomllib
 

@@ -1,7 +1,5 @@
 """The console's routes on a real journal with real agents and a scheduler, in one process on virtual time."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import asynccontextmanager

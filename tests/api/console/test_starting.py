@@ -1,7 +1,5 @@
 """A newcomer's way from an empty cluster to a URL: Chromium, Docker and HAProxy."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

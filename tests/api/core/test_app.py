@@ -1,7 +1,5 @@
 """From a request to its answer, and what a reader may count on: on virtual time, with nothing behind it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """One address for every service, as unmodified clients find it by ``AWS_ENDPOINT_URL``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

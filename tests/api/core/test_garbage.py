@@ -1,7 +1,5 @@
 """Whatever comes over the wire is answered or hung up on: never a traceback, never a dead process."""
 
-from __future__ import annotations
-
 import json
 import random
 import socket

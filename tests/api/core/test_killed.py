@@ -1,7 +1,5 @@
 """An API process that is killed in the middle of calls: who repeats them elsewhere gets each done once."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """One team cannot use up the queues, the long polls, the rules or the outbox that all teams share."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 from dataclasses import replace

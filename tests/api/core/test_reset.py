@@ -1,7 +1,5 @@
 """``POST /_synod/reset`` where it is allowed: the cluster is empty again, and goes on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import httpx

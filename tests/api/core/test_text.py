@@ -1,7 +1,5 @@
 """What a caller writes never becomes a header, a page or an element of an answer."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from xml.etree import ElementTree

@@ -1,7 +1,5 @@
 """Agents written against the API: they register, hear where to poll, and say what became of tasks."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What a record cannot say of what was sent is put back, wherever it is."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Clusters, through an unmodified boto3."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

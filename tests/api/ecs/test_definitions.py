@@ -1,7 +1,5 @@
 """Task definitions, through an unmodified boto3."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

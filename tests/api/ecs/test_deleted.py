@@ -1,7 +1,5 @@
 """Deleted definitions, services, instances, clusters and secrets are erased: real journal, virtual time."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from contextlib import asynccontextmanager, nullcontext

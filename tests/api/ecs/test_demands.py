@@ -1,7 +1,5 @@
 """What a definition asks of machines without a constraint: who runs it hears what is missing, and where."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """``enableExecuteCommand=false`` refuses exec, at every way into a task."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Container instances and their attributes, through an unmodified boto3."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """An instance that is deregistered while tasks come and go: on virtual time, against a real journal."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """FARGATE and awsvpc, as people's own definitions and scripts ask for them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

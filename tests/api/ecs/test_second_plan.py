@@ -1,7 +1,5 @@
 """What is described is what was sent, and what ECS fills in: who compares the two finds nothing to do."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What ECS's own answers contain is accepted again, and who is gone is not spoken of."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

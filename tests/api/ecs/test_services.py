@@ -1,7 +1,5 @@
 """Services, through an unmodified boto3: what is written, and what the scheduler and agents make of it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

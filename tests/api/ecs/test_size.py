@@ -4,8 +4,6 @@ Calls are made on a state in memory: what is measured is the work that an answer
 ratios only. A listing or a description that looked at everything would take hundreds of times more.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from functools import cache

@@ -1,7 +1,5 @@
 """What has outlived its time, and nothing else, is deleted."""
 
-from __future__ import annotations
-
 import random
 
 from api.core.settings import ApiSettings

@@ -1,7 +1,5 @@
 """Tags of everything that has an ARN, and account settings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Running, describing, listing and stopping tasks, through an unmodified boto3."""
 
-from __future__ import annotations
-
 import concurrent.futures
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """ELBv2 with unmodified clients, where no balancer runs. The rest is in tests/balancer."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """No rule or delivery, however strange, stops the delivery of other events."""
 
-from __future__ import annotations
-
 import json
 
 import msgpack

@@ -1,7 +1,5 @@
 """A journal and an API in one thread, on virtual time."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """IAM's calls on virtual time, by users who are in the journal."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 from dataclasses import replace

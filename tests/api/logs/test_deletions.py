@@ -1,7 +1,5 @@
 """The record of a log group's deletion stays for as long as an agent may need it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import Mock
 

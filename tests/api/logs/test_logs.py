@@ -1,7 +1,5 @@
 """What tasks write with ``awslogs``, read as people do: boto3, and ``synod logs`` from anywhere."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

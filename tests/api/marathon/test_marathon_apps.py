@@ -1,7 +1,5 @@
 """Apps, their versions, tasks and events, with agents and schedulers on virtual time."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Groups, and deployments in the order of dependencies, with agents and schedulers on virtual time."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Reading an app, and its translation."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 import random

@@ -1,7 +1,5 @@
 """ACCEPT and DECLINE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

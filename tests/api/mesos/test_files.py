@@ -1,7 +1,5 @@
 """Who may read a sandbox at the master. These agents have no port, so whoever may gets 502."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from urllib.parse import quote

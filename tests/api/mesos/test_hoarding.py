@@ -1,7 +1,5 @@
 """Those who place tasks by themselves get the room of a framework that never answers its offers."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

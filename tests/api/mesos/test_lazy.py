@@ -1,7 +1,5 @@
 """A master decodes other schedulers' tasks only where it needs them, and never all at once."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from dataclasses import replace
 

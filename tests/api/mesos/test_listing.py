@@ -1,7 +1,5 @@
 """What ``/state`` shows of tasks."""
 
-from __future__ import annotations
-
 import pytest
 
 from agent.executors import ledger, wire

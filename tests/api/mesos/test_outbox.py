@@ -1,7 +1,5 @@
 """What a stream sends: offers, updates, messages and failures."""
 
-from __future__ import annotations
-
 import base64
 import random
 import uuid

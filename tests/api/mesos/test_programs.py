@@ -1,7 +1,5 @@
 """What a ``TaskInfo`` becomes, and that no message can break the reader."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Real processes: a node, an agent, a scheduler and two masters, under our own framework and others'."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A master's decisions on virtual time, over the real fold. Offers are made, and tasks run, by the test."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from api.auth.policy.charging import Payer

@@ -1,7 +1,5 @@
 """EventBridge Scheduler's calls, with the schedulers and an agent behind them, on virtual time."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager, suppress
 
 import pytest

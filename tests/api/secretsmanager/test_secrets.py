@@ -1,7 +1,5 @@
 """Secrets Manager and Parameter Store by boto3 and aws-cli, and what nobody may ever see of a secret."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import subprocess

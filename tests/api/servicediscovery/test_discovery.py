@@ -1,7 +1,5 @@
 """Cloud Map and EC2 for boto3."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import boto3

@@ -1,7 +1,5 @@
 """A queue's policy: what its Deny statements refuse, to users, rules and schedules."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """Queues through two API processes, on virtual time."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import defaultdict

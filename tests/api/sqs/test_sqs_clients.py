@@ -1,7 +1,5 @@
 """One queue at real processes: boto3 speaks JSON to one, and a client of the query protocol to the other."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from xml.etree import ElementTree
 

@@ -1,7 +1,5 @@
 """Statistics and metric math, on given series."""
 
-from __future__ import annotations
-
 import math
 import random
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Each test gets a machine of its own that already runs the workloads: one is set up once, and saved."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator

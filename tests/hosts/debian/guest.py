@@ -1,7 +1,5 @@
 """A Debian machine under qemu, and the link that it is on."""
 
-from __future__ import annotations
-
 import base64
 import ctypes
 import json

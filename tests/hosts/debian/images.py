@@ -4,8 +4,6 @@ Only this step needs the network. All is kept in ``build/hosts``, and made again
 ``SYSTEMD=unstable`` gives the machine the systemd of that suite of Debian.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

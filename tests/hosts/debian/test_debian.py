@@ -1,7 +1,5 @@
 """What happens to any rented machine, on Debian with systemd: its workloads must get through it."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

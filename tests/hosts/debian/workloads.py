@@ -1,7 +1,5 @@
 """A cluster of one Debian machine with the usual workloads, as its operator and its visitors see it."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

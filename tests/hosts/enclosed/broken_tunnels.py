@@ -1,7 +1,5 @@
 """A tunnel that fails is reported with its cause, sends nothing in the clear, and comes back."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

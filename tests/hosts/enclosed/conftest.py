@@ -1,7 +1,5 @@
 """Scenarios of ``tests/agent/enclosed`` and others, with all machines' tasks behind WireGuard."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import psutil

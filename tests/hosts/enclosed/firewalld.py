@@ -1,7 +1,5 @@
 """Debian's firewalld, with a configuration and a bus of its own, in front of a task with a routed address."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

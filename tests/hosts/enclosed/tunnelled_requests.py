@@ -4,8 +4,6 @@ Machine 1 is the edge whose link is captured. Machine 4 shares that link, and ha
 Behind a router, machine 3 runs processes, and machine 2 is an edge without an agent.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -4,8 +4,6 @@ They become a layer over ``/usr``, so that tests get them whatever their ``PATH`
 has their libraries in a directory of its own, because this machine's may be too old.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A cluster of real processes, for tests that need gRPC or separate processes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -6,8 +6,6 @@ id took effect. A ``FakeNode`` can be leader or follower, lag, be down, hang, or
 ``Faults`` decides what happens to each message, from a seed or a script.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_right
 from collections import Counter

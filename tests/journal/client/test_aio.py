@@ -1,7 +1,5 @@
 """asyncio-specific behaviour: cancellation propagates between asyncio tasks and the client, both ways."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """Cancelling ``connect`` while it opens leaks nothing."""
 
-from __future__ import annotations
-
 import random
 
 import trio

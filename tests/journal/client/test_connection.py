@@ -1,7 +1,5 @@
 """Contract tests of ``Connection``, run against the fake, local and gRPC implementations."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """docs/tutorials/write-a-client.md names things that exist, and its examples work."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

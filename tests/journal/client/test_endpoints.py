@@ -1,7 +1,5 @@
 """Endpoint parsing: common spellings are normalized, and all else is rejected before connecting."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

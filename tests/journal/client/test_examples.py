@@ -1,7 +1,5 @@
 """The example programs are short, run, and print the expected output."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import subprocess

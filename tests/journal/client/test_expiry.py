@@ -1,7 +1,5 @@
 """A key that is put with a TTL lives that long and little longer, and does not need a lease of its own."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from hypothesis import given

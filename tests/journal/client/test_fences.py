@@ -1,7 +1,5 @@
 """A lock's block, and the tasks that it starts, cannot write once the lock is gone."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Clients in forked processes: inherited from the parent, opened in the child, or closed before the fork."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Concurrent gets share requests, but each has its own result, error, timeout and cancellation."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """An expensive offer on three real nodes causes no leader change, and other clients are still served."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

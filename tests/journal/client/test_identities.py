@@ -1,7 +1,5 @@
 """Clients with a TLS identity: ownership of commits and leases, GOAWAY handling, and settings."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

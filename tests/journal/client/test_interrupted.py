@@ -5,8 +5,6 @@ either the application's current call is cancelled, or the clock jumps as it doe
 The fake nodes are passive, so only the client is paused.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Member discovery: a client keeps working after all of its configured nodes are replaced."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

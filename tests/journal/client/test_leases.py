@@ -1,7 +1,5 @@
 """Client leases: keep-alives, loss detection without false positives, and revocation."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Membership changes through the client: leader discovery, retries, and reporting of the outcome."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """Each method of the three clients is right or raises: after its end, with a zero limit, under gevent."""
 
-from __future__ import annotations
-
 import inspect
 import subprocess
 import sys

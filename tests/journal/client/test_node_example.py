@@ -1,7 +1,5 @@
 """The Node.js example client commits each offer exactly once, even if the leader is killed."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

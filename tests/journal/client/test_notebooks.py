@@ -1,7 +1,5 @@
 """The synchronous client as used in a notebook: opened without ``with``, interrupted, or never closed."""
 
-from __future__ import annotations
-
 import gc
 import random
 import signal

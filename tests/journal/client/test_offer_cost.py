@@ -1,7 +1,5 @@
 """An offer costs no task of its own and few hand-overs between threads, and the rules still hold."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

@@ -1,7 +1,5 @@
 """The one-shot client ``Once``, against nodes that respond, refuse, hang or are down."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Iterator

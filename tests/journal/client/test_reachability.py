@@ -1,7 +1,5 @@
 """The reachability monitor logs each transition once, and probes only if there is no other traffic."""
 
-from __future__ import annotations
-
 import trio
 from structlog.testing import capture_logs
 from structlog.typing import EventDict

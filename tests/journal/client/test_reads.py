@@ -1,7 +1,5 @@
 """Reads: failover between nodes, a single revision per read, and monotonicity."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

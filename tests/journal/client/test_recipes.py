@@ -1,7 +1,5 @@
 """Recipes against in-process nodes, on virtual time: fairness, fencing, and cleanup after dead clients."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

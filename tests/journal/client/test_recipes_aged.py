@@ -1,7 +1,5 @@
 """The recipes do the same work after many keys have come and gone in their ranges as on a new journal."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Recipe behaviour specific to ``journal.sync``; ``test_three_clients`` covers the rest."""
 
-from __future__ import annotations
-
 import random
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Cluster pinning: if another cluster appears at the same addresses, no client mixes the two histories."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """``journal.client.run``: trio and gRPC in one thread."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

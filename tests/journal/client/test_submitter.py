@@ -1,7 +1,5 @@
 """The submitter's rules, one by one, on virtual time against a fake journal with injected faults."""
 
-from __future__ import annotations
-
 import gc
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Randomized stress test of the submitter: the outcome reported to each caller matches what was committed."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The synchronous client, used from threads without trio."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tails and replicas deliver no gaps, duplicates or reordering, even with faulty nodes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from contextlib import aclosing, asynccontextmanager

@@ -1,7 +1,5 @@
 """``journal.client``, ``journal.aio`` and ``journal.sync`` behave alike: the same tests pass with each."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import pickle

@@ -1,7 +1,5 @@
 """``transact`` is strictly serializable although its runs may read stale snapshots, and it shares work."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import random

@@ -1,7 +1,5 @@
 """Optimistic transactions commit only if their reads are unchanged, and otherwise run again."""
 
-from __future__ import annotations
-
 import random
 
 import msgpack

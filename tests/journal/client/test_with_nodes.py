@@ -1,7 +1,5 @@
 """The client against three in-process nodes, on virtual time, with crashes and partitions."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import AsyncIterator

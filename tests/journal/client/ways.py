@@ -1,8 +1,6 @@
 """Runs one test with the trio, asyncio and blocking clients. ``done``, ``entered``, ``following`` and
 ``each`` stand for ``await``, ``with``, ``next`` and iteration, whichever the client needs."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

@@ -1,7 +1,5 @@
 """A network path from one client to an in-process cluster, which a test can cut."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from journal.node import Node

@@ -1,7 +1,5 @@
 """TLS and plaintext on one port, over real sockets."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 from collections.abc import AsyncIterator

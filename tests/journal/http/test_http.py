@@ -1,7 +1,5 @@
 """The HTTP server, over real sockets."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The long check of an old range condition holds up only the later offers of the same client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import count

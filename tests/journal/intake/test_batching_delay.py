@@ -1,7 +1,5 @@
 """Batching on a running node: a lone client never waits, and concurrent clients wait briefly."""
 
-from __future__ import annotations
-
 import trio
 from trio.testing import MockClock
 

@@ -1,7 +1,5 @@
 """Unit tests of the batching delay, ``BatchingPolicy.wait_s``."""
 
-from __future__ import annotations
-
 from math import inf
 
 from pytest import approx

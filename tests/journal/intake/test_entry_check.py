@@ -1,8 +1,6 @@
 """Acceptors reject entries that cannot be folded, so they are never chosen. If one is chosen anyway, the
 node stops with a clear error."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """Footprint limits: a small offer that would cost much memory or storage is rejected, naming the limit."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Read barriers: reads share read-index rounds, and each is answered exactly once."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.errors import JournalError, Overloaded, Unavailable

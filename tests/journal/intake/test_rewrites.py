@@ -1,7 +1,5 @@
 """Offers whose ranges hold many tombstones cost by the live keys, and have the effect of the original."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from itertools import count

@@ -4,8 +4,6 @@ It runs on trio's clock. Under the autojump clock waiting costs no real time, so
 satisfied fails at the test's deadline.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

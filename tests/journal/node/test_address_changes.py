@@ -1,7 +1,5 @@
 """Address changes: of one member while the cluster runs, or of all while it is down."""
 
-from __future__ import annotations
-
 import pytest
 from trio.testing import MockClock
 

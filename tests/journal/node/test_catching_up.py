@@ -1,7 +1,5 @@
 """Catching up and compaction use bounded memory and do not block commits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

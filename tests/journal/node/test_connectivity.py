@@ -1,7 +1,5 @@
 """A leaderless node's diagnosis of its connectivity to and from its peers."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.node.membership.connectivity import diagnose_connectivity

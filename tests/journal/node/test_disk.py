@@ -1,7 +1,5 @@
 """Damaged records and full disks under whole nodes, on virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

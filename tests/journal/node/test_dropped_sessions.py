@@ -5,8 +5,6 @@ Found by the simulator (seeds 767 and 875, with ``sessions=3``): every new clien
 no slot, so the revision that it waited for never came.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A minority of full disks is tolerated like a minority of dead nodes: the policy, and whole nodes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Clusters that share an id are told apart: a client with revisions from another history is refused."""
 
-from __future__ import annotations
-
 import re
 from itertools import permutations
 

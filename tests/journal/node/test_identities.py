@@ -1,8 +1,6 @@
 """Peers are identified by the id of their data directory (*incarnation*). A node that comes back with another
 one is *disowned*: it has lost its promises, and stops sending to all peers."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

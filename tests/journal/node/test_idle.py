@@ -1,7 +1,5 @@
 """An idle node runs its event loop and ticks rarely, and returns to its normal rate when work arrives."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

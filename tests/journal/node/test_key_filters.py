@@ -1,7 +1,5 @@
 """A tail's key filter (``Interest``): its meaning and its wire form."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

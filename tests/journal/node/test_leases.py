@@ -1,7 +1,5 @@
 """Leases that fall due together expire in bounded batches, also across leader changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

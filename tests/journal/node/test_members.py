@@ -1,7 +1,5 @@
 """Growing, shrinking and replacing the members of a running cluster."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

@@ -1,7 +1,5 @@
 """Monitoring endpoints of agents, schedulers and the API."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

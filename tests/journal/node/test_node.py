@@ -1,7 +1,5 @@
 """Whole nodes in one thread on virtual time: offers, reads, slow disks, leases and tails."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any

@@ -1,8 +1,6 @@
 """A node's *position* (process start id, fsync count), as its peers record it, distinguishes a data directory
 restored from an old copy from one that only crashed."""
 
-from __future__ import annotations
-
 import random
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """What one write of a sequential client costs the nodes, and what waits for the work that they put off."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

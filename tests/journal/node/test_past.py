@@ -1,7 +1,5 @@
 """What a node's background work, start and memory cost does not grow with the journal's past."""
 
-from __future__ import annotations
-
 import sys
 import tracemalloc
 from unittest.mock import Mock

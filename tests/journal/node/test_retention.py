@@ -1,7 +1,5 @@
 """History retention: the policy, the ages of revisions, and the readers that compaction waits for."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

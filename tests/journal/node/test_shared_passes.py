@@ -1,7 +1,5 @@
 """Lagging tails and watches get exactly what a lone reader of the whole log gets, and share the work."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import pairwise

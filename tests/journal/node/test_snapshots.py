@@ -1,7 +1,5 @@
 """Catching up by snapshot, for nodes that are behind the trimmed log."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Alarms, readiness, histograms and counters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Readers of a backlog of small slots read only the slots that concern them, and miss none."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import msgpack

@@ -1,7 +1,5 @@
 """The summaries of a log are the same whenever they are built, and building them takes small steps."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import msgpack

@@ -1,7 +1,5 @@
 """Compaction of the history, and the log trimming that follows it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The watch index never misses a commit that affects a tail, and does not wake unaffected tails."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

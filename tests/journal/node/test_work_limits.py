@@ -1,7 +1,5 @@
 """The work of one iteration of a node's event loop is bounded; the next iteration continues it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

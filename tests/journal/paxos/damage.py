@@ -4,8 +4,6 @@
 A restart recovers through ``LogStore.recover``, as in production.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Sequence
 

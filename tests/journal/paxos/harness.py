@@ -6,8 +6,6 @@ envelope until the test (or ``run``, with seeded random delays) delivers, duplic
 ``Checker`` observes everything, and raises ``AssertionError`` as soon as a safety property is violated.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ Each function takes pytest's ``monkeypatch`` and breaks one rule of the core or 
 ``test_planted_bugs.py`` checks that the scenario of the same name detects it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

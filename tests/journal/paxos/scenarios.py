@@ -7,8 +7,6 @@ harness's ``Checker``, which compares the state of all nodes.
 noted; ``campaign(2, 3)`` elects node 2 with the vote of node 3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from journal.entries import pack_membership

@@ -6,8 +6,6 @@ transferred; and reads and membership changes are requested. The harness's ``Che
 throughout. Then all faults are healed, and the cluster must make progress and converge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from journal.entries import pack_membership

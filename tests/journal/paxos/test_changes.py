@@ -1,7 +1,5 @@
 """Address changes, for one member or for a whole stopped cluster. Neither changes the voters."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

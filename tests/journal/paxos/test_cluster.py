@@ -1,7 +1,5 @@
 """Basic Paxos behaviour on a whole cluster: election, commit, transfer and failover."""
 
-from __future__ import annotations
-
 from journal.paxos.config import Role
 from journal.types import NodeId, Slot
 from tests.journal.paxos.harness import Cluster

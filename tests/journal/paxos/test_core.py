@@ -1,7 +1,5 @@
 """The Paxos core's handling of its settings, its recovered state, and invalid or stale messages."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

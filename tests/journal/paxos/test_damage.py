@@ -4,8 +4,6 @@ The exhaustive tests follow Alagappan et al., "Protocol-Aware Recovery for Conse
 (FAST 2018), section 5.1: three nodes, four entries, every combination of damaged ones.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """``Paxos.install``: advancing the chosen prefix by a snapshot, in scripted cases and under random faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 Time is virtual; ``Cluster.run`` delivers with random delays from a seed.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from journal.entries import pack_membership

@@ -1,7 +1,5 @@
 """Membership encoding and validation, and the lookup of a slot's membership."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Mutation tests: each rule of the Paxos core has a scenario that fails if a planted bug breaks the rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.paxos import Paxos

@@ -1,7 +1,5 @@
 """Quorum arithmetic, checked against naive reference implementations."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 from hypothesis import given

@@ -6,8 +6,6 @@ never decrease; one value per ballot; no stale reads. ``Storm`` runs do the same
 shrinking but much faster.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -10,8 +10,6 @@ Run with ``SYNOD_REWRITE=1`` to regenerate the files, and review the diff before
 are the methods of ``Interpreter`` below.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

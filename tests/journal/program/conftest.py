@@ -1,6 +1,4 @@
 """Fixtures that the node process tests borrow from the RPC and CLI tests."""
 
-from __future__ import annotations
-
 from tests.journal.rpc.conftest import dead_endpoint as dead_endpoint
 from tests.synod.cli.conftest import synod as synod

@@ -1,7 +1,5 @@
 """A process's log file is bounded, and never stops the process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A node as a process: exit codes, signals, and logs without tracebacks."""
 
-from __future__ import annotations
-
 import json
 import platform
 import signal

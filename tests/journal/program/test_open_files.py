@@ -1,7 +1,5 @@
 """Real processes with a low open-file limit, and a client that leaks connections to each of their ports."""
 
-from __future__ import annotations
-
 import resource
 import socket
 import ssl

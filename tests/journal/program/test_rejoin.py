@@ -1,7 +1,5 @@
 """Real nodes lose their data directories and rejoin automatically, under a recorded and checked load."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The membership changes that a rejoining node requests, also after a crash at any step."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict
 from itertools import pairwise

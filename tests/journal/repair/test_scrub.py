@@ -1,7 +1,5 @@
 """The scrubber detects missing records, and does not report ones that were legitimately deleted."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

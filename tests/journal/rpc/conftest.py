@@ -1,7 +1,5 @@
 """Fixtures shared by the RPC tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

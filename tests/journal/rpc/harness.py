@@ -1,7 +1,5 @@
 """A node and its RPC server in the test's own thread, with trio as asyncio's guest as in production."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """Identities for the test cluster of ``harness``."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

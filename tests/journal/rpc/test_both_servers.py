@@ -4,8 +4,6 @@ The node's main port is on grpcio; its direct port is always built-in.
 Requests are half-closed or left open; valid, malformed, missing or cancelled; and in every compression.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

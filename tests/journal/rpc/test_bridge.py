@@ -1,7 +1,5 @@
 """Trio and asyncio in one process: results, errors, cancellation and shutdown on both sides."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Round trips of peer messages, typed offers and verdicts through protobuf."""
 
-from __future__ import annotations
-
 import typing
 from typing import Any
 

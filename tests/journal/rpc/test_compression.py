@@ -1,7 +1,5 @@
 """Decompression of request messages: bounded in size, and one message per loop iteration."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The contract of the transports: each client behaves alike against each server, with and without TLS."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Environment variables that are set for grpcio's core before it starts."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from importlib.metadata import version

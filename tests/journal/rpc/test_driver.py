@@ -1,7 +1,5 @@
 """The drivers that run a node's loop, timers and disk writes, on trio and on asyncio, behave alike."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial

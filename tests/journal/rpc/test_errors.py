@@ -1,7 +1,5 @@
 """The error table: it is complete, and errors round-trip between server and client."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """A client in any language may send a history id, and a node with a different history refuses the call."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 

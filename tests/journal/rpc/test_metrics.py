@@ -1,7 +1,5 @@
 """A served node's counters appear in its Prometheus metrics."""
 
-from __future__ import annotations
-
 import grpc.aio
 import pytest
 from prometheus_client.parser import text_string_to_metric_families

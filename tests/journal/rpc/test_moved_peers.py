@@ -1,7 +1,5 @@
 """A peer that changes its address is reached at the old one until it has moved, and then at the new one."""
 
-from __future__ import annotations
-
 from journal.types import NodeId
 from tests.journal.rpc.harness import guest, on_both
 from tests.support.journal.peers import FakeRegistry, Peer, learn, peer, send

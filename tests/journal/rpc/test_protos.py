@@ -1,7 +1,5 @@
 """The protos, the generated stubs and the method table are consistent."""
 
-from __future__ import annotations
-
 import importlib.util
 import shutil
 from pathlib import Path

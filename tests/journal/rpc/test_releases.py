@@ -1,7 +1,5 @@
 """A node of a release before 1.1.0 is refused by name, by its peers and by clients."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

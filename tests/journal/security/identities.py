@@ -1,7 +1,5 @@
 """Test helpers that create identities and run a TLS handshake between two of them."""
 
-from __future__ import annotations
-
 import ssl
 
 from journal.security.authority import LIFE, new_key, write_identity

@@ -1,7 +1,5 @@
 """A background write load for use during cluster operations, with a check of its results."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A parser for the tables in docs/reference/security.md, so that tests can compare the policy with them."""
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The audit log: entry format, size bound and rate limit."""
 
-from __future__ import annotations
-
 import json
 
 from journal.security import audit

@@ -1,7 +1,5 @@
 """The CA: cross-signing, certificate lifetimes and serials."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from datetime import timedelta

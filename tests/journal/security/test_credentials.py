@@ -1,7 +1,5 @@
 """An identity's directory and its TLS contexts."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

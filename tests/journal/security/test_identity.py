@@ -1,7 +1,5 @@
 """Identities, and the client ids and lease ids that they own."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Identity records in the journal."""
 
-from __future__ import annotations
-
 from journal.security.authority import new_serial
 from journal.security.identity import identity
 from journal.security.records import (

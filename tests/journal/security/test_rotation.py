@@ -1,7 +1,5 @@
 """The steps of a CA rotation."""
 
-from __future__ import annotations
-
 from journal.security.records import Authorities, Issued
 from journal.security.rotation import following, waits_for
 

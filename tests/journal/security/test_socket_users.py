@@ -1,7 +1,5 @@
 """The user at the other end of a real connection, by sock_diag and by /proc."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

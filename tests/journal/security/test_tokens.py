@@ -1,7 +1,5 @@
 """Join tokens."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """The vault: a value decrypts only with the right key and for the right record."""
 
-from __future__ import annotations
-
 import random
 import stat
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Nodes that join a history with a mark by hand."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Snapshot files and scratch copies are inaccessible to other users, even while being written."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from functools import partial

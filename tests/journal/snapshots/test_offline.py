@@ -1,7 +1,5 @@
 """Offline snapshots from the data directories of stopped nodes, and rejection of invalid directories."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping
 from dataclasses import replace

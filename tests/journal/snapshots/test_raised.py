@@ -1,7 +1,5 @@
 """Restoring with a raised revision, so that no revision number of the old history is reused."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

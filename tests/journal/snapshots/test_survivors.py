@@ -1,7 +1,5 @@
 """Recovering a history from surviving disks, in scripted cases and after random faults."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """``verify`` detects each kind of injected damage, and reports nothing on intact data. Also tests restore."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

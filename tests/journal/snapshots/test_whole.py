@@ -1,7 +1,5 @@
 """A key space transferred or saved as a snapshot behaves exactly like the original afterwards."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from itertools import pairwise

@@ -4,8 +4,6 @@ Each bug wraps the function that enforces a rule, so it does not depend on that 
 ``bug_with`` names the test configuration that is needed for the rule to matter.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ after any prefix. ``play`` runs one on the reference model (``Twin``) and on two
 and raises ``AssertionError`` if they disagree.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Differential tests: the key space against its reference model, and a healthy node against a faulty one."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -3,8 +3,6 @@
 Found by the simulator (seed 27 of its first version: ``sessions=3``, four clients, lost replies).
 """
 
-from __future__ import annotations
-
 import pytest
 
 from journal.client.submitter import WITHDRAWN

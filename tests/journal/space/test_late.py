@@ -1,7 +1,5 @@
 """Deferred writes of current versions: what is in storage, and how corruption is detected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgpack

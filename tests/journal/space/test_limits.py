@@ -1,7 +1,5 @@
 """The ``FOLD_*`` limits: exceeding one gives a rejection that names it, identically on every node."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

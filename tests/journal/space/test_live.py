@@ -1,7 +1,5 @@
 """The index of live keys: it changes no result, survives interruptions, and lets reads skip deleted keys."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise

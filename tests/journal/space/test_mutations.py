@@ -1,7 +1,5 @@
 """Read-modify-write mutations give the same bytes whether the value is decoded once or every time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

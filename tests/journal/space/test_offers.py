@@ -1,8 +1,6 @@
 # ruff: noqa: E501  (a table of malformed offers)
 """Packing of offers and verdicts, and validation of malformed batches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

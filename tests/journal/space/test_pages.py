@@ -1,7 +1,5 @@
 """Scan pages: their content, their limits, and detection of corrupt records."""
 
-from __future__ import annotations
-
 from struct import pack
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The fast path for single puts (``journal.space.plain``) behaves the same interpreted and compiled."""
 
-from __future__ import annotations
-
 import shutil
 from copy import deepcopy
 from pathlib import Path

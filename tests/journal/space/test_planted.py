@@ -1,7 +1,5 @@
 """Mutation test: the comparison with the reference model must catch every bug planted in the fold."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

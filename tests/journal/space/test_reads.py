@@ -1,7 +1,5 @@
 """Reads of the key space: consistent pagination, historical revisions, compaction and the cache."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

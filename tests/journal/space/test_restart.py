@@ -1,7 +1,5 @@
 """Crash recovery: after a crash at any write, a node reloads and reaches the same chain hash."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

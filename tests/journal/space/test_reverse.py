@@ -1,7 +1,5 @@
 """Backward scans: their pages against a model, and their cost. ``test_live`` also reads backwards."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

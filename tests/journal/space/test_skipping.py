@@ -1,7 +1,5 @@
 """``Space.unchanged_until``: how far a tail on a few keys may skip ahead."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -4,8 +4,6 @@ It keeps a full copy of all keys for every revision, and scans everything each t
 no code with ``journal.space`` except the verdict types. If the two disagree, one has a bug.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import isfinite
 from typing import Any

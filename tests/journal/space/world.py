@@ -1,7 +1,5 @@
 """A test harness that drives a key space as a node does: folds, delayed writes, crashes, compaction."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The CRC-32 is identical with ISA-L and with zlib."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import zlib

@@ -1,7 +1,5 @@
 """The contract of ``Storage``, the same for LevelDB and for memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path

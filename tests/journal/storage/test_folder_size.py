@@ -1,7 +1,5 @@
 """The size of LevelDB's directory is exact, and costs the same however many tables it has."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The space-reserving file (ballast) on a real small disk, where another program takes every free byte."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Data directory identity: a lost, foreign or corrupt directory is rejected with a reason."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

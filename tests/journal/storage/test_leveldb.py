@@ -1,7 +1,5 @@
 """LevelDB-specific behaviour: locking, missing directories and disk failures."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The acceptor's records: writes are recovered, and a corrupt record is never mistaken for an absent one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

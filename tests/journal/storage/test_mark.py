@@ -1,7 +1,5 @@
 """Loss of synced data is detected whichever LevelDB file is damaged, and a crash causes no false alarm."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections import Counter

@@ -1,7 +1,5 @@
 """LevelDB steps over a marker for each deleted record until it merges them. Reads must not depend on that."""
 
-from __future__ import annotations
-
 from journal.limits import Limits
 from journal.paxos.effects import Effects
 from journal.paxos.messages import AcceptedValue

@@ -1,7 +1,5 @@
 """The fault injection of ``MemoryStorage``: power failures and failing writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.errors import StorageFailed

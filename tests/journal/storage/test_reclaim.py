@@ -1,7 +1,5 @@
 """Disk usage, space reclamation and the space-reserving file (ballast), on a real LevelDB."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

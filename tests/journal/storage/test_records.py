@@ -1,7 +1,5 @@
 """Record checksums and key encoding."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A journal with a past: the index of live keys, a summary, long leases, and etcd's lock. From 1.1.0."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 ``backup`` was written before that restore, and ``unrestored`` is the server as it was then.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ describes them, and the volumes' files are in ``volumes``. In ``processes``, the
 processes. Both were stopped by ``synod down``, which leaves the tasks' records as they were.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

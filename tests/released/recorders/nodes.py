@@ -3,8 +3,6 @@
 The nodes' addresses are part of what they wrote, so they are the same in every run of the tests.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 from pathlib import Path

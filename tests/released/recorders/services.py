@@ -4,8 +4,6 @@ It is stopped by ``synod down`` while a service and a scheduled run have tasks. 
 snapshot is ``restored``, which the release made of that snapshot with the cluster's keys.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import closing

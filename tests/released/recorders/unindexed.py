@@ -3,8 +3,6 @@
 ``keys`` has many deleted keys, and ``offers`` has many offers that were made one at a time.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Beside the cluster and its snapshot is ``restored``: a node's directory with a mark, from that snapshot.
 """
 
-from __future__ import annotations
-
 import json
 import time
 import urllib.request

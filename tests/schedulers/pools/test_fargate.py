@@ -1,7 +1,5 @@
 """The pool FARGATE on virtual time."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster import keys

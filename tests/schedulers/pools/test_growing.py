@@ -1,7 +1,5 @@
 """How many machines a pool asks for."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 from math import inf

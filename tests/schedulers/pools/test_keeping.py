@@ -1,7 +1,5 @@
 """In doubt a machine is reported and kept: after a restore, without a record, or without its agent."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

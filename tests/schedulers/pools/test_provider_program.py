@@ -1,7 +1,5 @@
 """Calls of real provider programs, and what is made of their output."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from pathlib import Path

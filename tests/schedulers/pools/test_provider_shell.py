@@ -1,7 +1,5 @@
 """The provider's shell on a real journal and virtual time. The program is a set of machines in memory."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Which machines a pool gives up, and when."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

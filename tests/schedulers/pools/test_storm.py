@@ -1,7 +1,5 @@
 """Random work, faults and lagging schedulers on virtual time. ``PoolWorld`` checks every commit."""
 
-from __future__ import annotations
-
 import os
 import random
 from math import inf

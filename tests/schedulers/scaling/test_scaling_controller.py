@@ -1,7 +1,5 @@
 """Scaling from the command to the tasks: a journal, the API, agents and two schedulers, on virtual time."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import asynccontextmanager, nullcontext

@@ -1,7 +1,5 @@
 """The rules of scaling, on the pure decider."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 

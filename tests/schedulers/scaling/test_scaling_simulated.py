@@ -1,7 +1,5 @@
 """Properties of the decider under seeded loads, and the comparison that ``make scaling`` prints."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """A local cluster in whose tasks commands are run."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A Docker runtime on the tests' own engine."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import AsyncIterator

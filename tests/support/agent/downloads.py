@@ -1,7 +1,5 @@
 """A web server for the fetcher. Besides its files it has /moved, /to-file, /short and /slow."""
 
-from __future__ import annotations
-
 import ssl
 import threading
 from collections.abc import Iterator, Mapping

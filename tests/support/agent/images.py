@@ -1,7 +1,5 @@
 """Images made from the tests' own, without a registry or a builder."""
 
-from __future__ import annotations
-
 import httpx
 
 from tests.dockerd import IMAGE, Dockerd

@@ -1,7 +1,5 @@
 """An agent that is killed at a chosen step, and what must hold afterwards."""
 
-from __future__ import annotations
-
 import json
 import random
 import signal

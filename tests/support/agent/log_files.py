@@ -1,7 +1,5 @@
 """Log files as a supervisor writes them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A machine with a log keeper, and containers that write to it."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

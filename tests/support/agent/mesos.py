@@ -1,7 +1,5 @@
 """Either runtime in a directory that any user may pass through, for tasks with a Mesos sandbox."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import AsyncIterator, Callable

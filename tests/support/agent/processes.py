@@ -1,7 +1,5 @@
 """A process runtime in a temporary directory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each runtime, for tests that hold for all of them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Runs shell scripts in real sandboxes, as an agent does."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from contextlib import asynccontextmanager, contextmanager, suppress

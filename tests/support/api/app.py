@@ -1,7 +1,5 @@
 """An application with nothing behind it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from dataclasses import replace

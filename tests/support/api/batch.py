@@ -1,7 +1,5 @@
 """What the tests of AWS Batch share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any

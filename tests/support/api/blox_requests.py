@@ -1,7 +1,5 @@
 """A request for each route of Blox."""
 
-from __future__ import annotations
-
 import json
 import re
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Chromium, and somebody who uses the console in it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Every kind of user, and a signed call of any operation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime

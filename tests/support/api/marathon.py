@@ -1,7 +1,5 @@
 """Marathon's port with agents and schedulers behind it, on virtual time."""
 
-from __future__ import annotations
-
 import json
 from contextlib import aclosing, asynccontextmanager
 

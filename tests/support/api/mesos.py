@@ -1,7 +1,5 @@
 """A Mesos framework for tests: its messages, and a client that speaks to a real master."""
 
-from __future__ import annotations
-
 import json
 import queue
 import socket

@@ -1,7 +1,5 @@
 """A Mesos master in a cluster that teams share, on virtual time, behind the real gate."""
 
-from __future__ import annotations
-
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
 

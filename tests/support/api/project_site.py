@@ -1,7 +1,5 @@
 """A cluster for projects behind the API's gate, with schedulers and agents, on virtual time."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

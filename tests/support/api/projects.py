@@ -1,7 +1,5 @@
 """Projects as ApplyProject takes them, written by hand."""
 
-from __future__ import annotations
-
 import json
 
 STOP_FIRST = {"maximumPercent": 100, "minimumHealthyPercent": 0}

@@ -1,7 +1,5 @@
 """One SQS queue at one API process."""
 
-from __future__ import annotations
-
 from cluster.messages.records import SQS, TOTAL
 from journal.offers import prefix_range
 from tests.api.virtual import Client

@@ -1,7 +1,5 @@
 """EventBridge Scheduler on virtual time, and schedules that send to queues."""
 
-from __future__ import annotations
-
 import json
 
 from schedulers.main import controllers

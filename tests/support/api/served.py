@@ -1,7 +1,5 @@
 """An API on virtual time, with an agent, a task and sealing keys."""
 
-from __future__ import annotations
-
 import traceback
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A value for any shape of a model."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

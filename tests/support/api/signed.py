@@ -1,7 +1,5 @@
 """Signed requests, and an application with users and nothing behind it."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

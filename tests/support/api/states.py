@@ -1,7 +1,5 @@
 """A cluster state made of given records."""
 
-from __future__ import annotations
-
 from cluster import keys
 from cluster.codec import Record
 from cluster.records import Cluster

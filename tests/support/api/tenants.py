@@ -1,7 +1,5 @@
 """A cluster that teams share, on virtual time, behind the API's real gate."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import aclosing, asynccontextmanager

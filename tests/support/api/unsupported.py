@@ -1,7 +1,5 @@
 """botocore's whole client, with its signatures and retries, in front of an application without a socket."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from io import BytesIO

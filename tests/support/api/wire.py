@@ -1,7 +1,5 @@
 """Requests as botocore writes them, and as the API reads them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Makes random offers to a cluster."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

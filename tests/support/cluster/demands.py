@@ -1,7 +1,5 @@
 """Task definitions, and why instances refuse them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.fit.feasible import Judge, Need, Refusal

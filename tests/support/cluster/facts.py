@@ -1,7 +1,5 @@
 """Everything that a cluster state says, for comparing two."""
 
-from __future__ import annotations
-
 from cluster.state import ClusterState
 from tests.support.cluster.anarchy import CLUSTER
 

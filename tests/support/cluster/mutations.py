@@ -1,7 +1,5 @@
 """Impossible values, and those of a later version, to put into a record's map."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

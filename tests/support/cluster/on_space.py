@@ -1,7 +1,5 @@
 """The naive journal and the real fold, side by side."""
 
-from __future__ import annotations
-
 from cluster.keys import CLUSTERS, TASK_DEFINITIONS
 from cluster.state import ClusterState
 from journal.commits import commits

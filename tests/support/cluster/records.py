@@ -1,7 +1,5 @@
 """Some valid records."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from cluster.keys import PRIORITY_MAX

@@ -1,7 +1,5 @@
 """Inspection of a server's dispatcher and its connections."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from journal.offers import Offer, Put

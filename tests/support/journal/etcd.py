@@ -1,7 +1,5 @@
 """A blocking client of etcd's API, for a real etcd as well as for a node."""
 
-from __future__ import annotations
-
 import queue
 
 import grpc

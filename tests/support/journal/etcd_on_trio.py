@@ -1,7 +1,5 @@
 """A node's real handlers of etcd's KV service, on trio's virtual time in place of asyncio."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from typing import Any
 from unittest.mock import patch

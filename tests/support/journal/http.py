@@ -1,7 +1,5 @@
 """Helpers that send raw HTTP/1.1 requests over TCP and return the response bytes."""
 
-from __future__ import annotations
-
 import trio
 
 GOOD = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n"

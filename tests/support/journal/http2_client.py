@@ -1,7 +1,5 @@
 """A raw HTTP/2 client for testing the built-in server frame by frame."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Lets a test play the server, frame by frame, against the built-in HTTP/2 client."""
 
-from __future__ import annotations
-
 from journal.rpc.http2 import frames
 from journal.rpc.http2.client import Failure, Http2Client, headers_of
 from journal.rpc.http2.frames import DATA, END_STREAM

@@ -1,7 +1,5 @@
 """Runs a simulated node's side of the peer handshake, which checks the id of the peer's data directory."""
 
-from __future__ import annotations
-
 import trio
 
 from journal.errors import JournalError

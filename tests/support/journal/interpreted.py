@@ -1,7 +1,5 @@
 """The interpreted form of a module that may run compiled."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import ModuleType
 

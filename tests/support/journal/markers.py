@@ -1,7 +1,5 @@
 """A storage that counts its reads, and the deletion markers that LevelDB would step over for them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 

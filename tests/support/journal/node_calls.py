@@ -1,7 +1,5 @@
 """Turns a node's callback-style methods into awaitable calls, for tests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import trio

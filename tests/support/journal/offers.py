@@ -1,7 +1,5 @@
 """Hypothesis strategies for offers, and the inverse of ``offer_to_raw``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Real peer transports and servers on fake nodes, for testing the connections between nodes."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path

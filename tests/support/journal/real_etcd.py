@@ -1,7 +1,5 @@
 """A real etcd of one member, on loopback."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import contextmanager
 

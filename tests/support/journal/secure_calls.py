@@ -1,7 +1,5 @@
 """Calls to a node that requires client certificates."""
 
-from __future__ import annotations
-
 import grpc
 import grpc.aio
 import pytest

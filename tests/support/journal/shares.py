@@ -1,7 +1,5 @@
 """Keeps a node's time budget for lagging readers exhausted until the test releases it."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.rpc.server import shares

@@ -1,7 +1,5 @@
 """Saves a node's in-memory storage as a snapshot file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from journal.limits import Limits

@@ -1,7 +1,5 @@
 """Creates the data directory of a stopped node, and saves offline snapshots of such directories."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import trio

@@ -1,7 +1,5 @@
 """Loopback ports that are not a node's: one with a handler supplied by the test, and one that refuses."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

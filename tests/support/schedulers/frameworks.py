@@ -1,7 +1,5 @@
 """Scripted Mesos frameworks in the job scheduler's world. They write what the master would."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from math import inf

@@ -3,8 +3,6 @@
 Every commit is checked against what must always hold.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from math import inf

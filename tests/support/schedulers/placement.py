@@ -1,7 +1,5 @@
 """States, requests and plans for placement."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

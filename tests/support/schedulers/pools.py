@@ -4,8 +4,6 @@ Every commit is checked: no machine goes with data, or with a task while its age
 exceeds its maximum.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import inf
 

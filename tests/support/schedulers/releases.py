@@ -1,7 +1,5 @@
 """A release that does not become healthy."""
 
-from __future__ import annotations
-
 
 def bad(*versions: int, after_s: float = 1.0, family: str = "web"):
     """Return a doom: tasks of these versions end by themselves after so long."""

@@ -1,7 +1,5 @@
 """A cluster with one schedule, on virtual time."""
 
-from __future__ import annotations
-
 from cluster import keys, offers
 from cluster.offers.schedules import put_schedule
 from cluster.records import ContainerDefinition, QueuedRun, Schedule, TaskDefinition

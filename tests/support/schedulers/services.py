@@ -1,7 +1,5 @@
 """A cluster with one service, and its members."""
 
-from __future__ import annotations
-
 from schedulers.service.rolling import Member, Phase
 from tests.schedulers.service_world import ServiceWorld
 

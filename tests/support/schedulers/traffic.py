@@ -1,7 +1,5 @@
 """A settled service behind balancers."""
 
-from __future__ import annotations
-
 from tests.schedulers.balanced_world import BalancedWorld
 
 

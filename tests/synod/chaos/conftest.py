@@ -5,8 +5,6 @@ clients have had a number of further offers acknowledged. At the end every node 
 each node's full tail is recorded, and the checker verifies the history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

@@ -5,8 +5,6 @@ It shows that the document is sufficient, so it imports nothing from the project
 invariants. It is simple rather than fast.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from bisect import bisect_left, bisect_right

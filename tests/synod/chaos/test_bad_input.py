@@ -6,8 +6,6 @@ serving their clients, none exits or restarts, none logs a traceback, and the re
 the checker.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

@@ -6,8 +6,6 @@ way and names the rule that must detect it. The histories go through the file fo
 so the recorder and the loader are tested too.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import random

@@ -1,8 +1,6 @@
 """Fault injection on the control plane: a short run of ``python -m synod.chaos.control`` with real
 processes, and tests that its checkers detect injected anomalies."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The demo's checks fail when a guarantee is violated. (``make demo`` covers the passing case.)"""
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from collections.abc import Callable

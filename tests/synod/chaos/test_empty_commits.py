@@ -1,7 +1,5 @@
 """An accepted offer that changes nothing must still appear in every unfiltered tail."""
 
-from __future__ import annotations
-
 from journal.commits import Change, Commit, interest
 from journal.node.fold.tails import TailChunk
 from journal.rpc.pb import journal_pb2 as pb

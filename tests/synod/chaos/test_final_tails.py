@@ -1,7 +1,5 @@
 """A lease that expires while the final tails are recorded must not look like a gap in other nodes' tails."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path

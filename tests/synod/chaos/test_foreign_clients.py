@@ -1,7 +1,5 @@
 """With unrecorded clients, the checker accepts what they may have caused, and nothing else."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

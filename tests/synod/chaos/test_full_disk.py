@@ -1,7 +1,5 @@
 """Full and corrupted disks under real nodes, with real LevelDB on small dedicated file systems."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

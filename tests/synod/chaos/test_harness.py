@@ -1,7 +1,5 @@
 """Tests of how a chaos run handles deadlines, overloaded machines and paused clients."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 ``test_run.py`` shows this by calling ``assert_small_checker_agrees`` on a history recorded from real nodes.
 """
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The checker of workload invariants accepts a valid history and detects each injected anomaly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

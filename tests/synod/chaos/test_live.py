@@ -1,7 +1,5 @@
 """``synod up --chaos``: faults that keep a majority up, with the history checked after each episode."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

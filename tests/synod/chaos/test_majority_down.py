@@ -1,7 +1,5 @@
 """Without a majority, offers fail or time out with a clear error; they succeed again once it is back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Membership changes on real clusters under load, followed by a check of the recorded history."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 them, and checked. A bug in the model would show up as a false violation.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Nodes are killed, paused and restarted under load, followed by a check of the recorded history."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from typing import Any

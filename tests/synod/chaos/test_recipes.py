@@ -1,7 +1,5 @@
 """Locks, queues and counters under node kills and client partitions, on virtual time, checked by commits."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of ``python -m synod.chaos``: a short run against real nodes, and each of its components."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

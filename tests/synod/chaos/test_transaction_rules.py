@@ -1,7 +1,5 @@
 """The rules of ``transact``, on histories written by hand. The offers in them have no conditions at all."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """A cluster of real processes for the commands, and ways to run them."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`synod status` and the lists show agents and balancers that are not well."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The worst day: a cluster is gone, its backup comes up at the same address, and everything runs on."""
 
-from __future__ import annotations
-
 import random
 import time
 from pathlib import Path

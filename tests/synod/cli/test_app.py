@@ -1,7 +1,5 @@
 """The command line's form: help, faults in words, exit codes. No cluster runs here."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Applications share a secure cluster of three nodes. They call a follower, so their writes are forwarded."""
 
-from __future__ import annotations
-
 import base64
 import ssl
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """What `synod apply` makes of files: every form is read, and whatever is wrong is named by its place."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

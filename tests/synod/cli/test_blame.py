@@ -1,7 +1,5 @@
 """Who wrote each version of a key."""
 
-from __future__ import annotations
-
 import json
 
 from journal.client import connect

@@ -1,7 +1,5 @@
 """Blox's demo on `synod up --blox`, with the requests that its demo client makes; then with TLS required."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from operator import itemgetter

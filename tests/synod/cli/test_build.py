@@ -1,7 +1,5 @@
 """``build:`` from one engine to agents on two others, under TLS, with each process's own permissions."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

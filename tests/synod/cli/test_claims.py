@@ -1,7 +1,5 @@
 """A command checks what it claims. Every command of the tree is in one of the three tables."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

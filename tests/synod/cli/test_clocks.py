@@ -1,7 +1,5 @@
 """Real processes whose wall clocks are wrong, and what `synod status` says of processes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

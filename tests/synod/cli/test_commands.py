@@ -1,7 +1,5 @@
 """The commands that speak to the journal, against three real nodes."""
 
-from __future__ import annotations
-
 import io
 import json
 import signal

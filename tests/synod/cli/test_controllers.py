@@ -1,7 +1,5 @@
 """Controllers as real processes under TLS: ``synod status``, the metrics, and the manual's example."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``synod copy-etcd``, between a real etcd and real nodes."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import time

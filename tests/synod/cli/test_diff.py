@@ -1,7 +1,5 @@
 """What differs between two revisions, found in either way, is the same."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

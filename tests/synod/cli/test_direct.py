@@ -1,7 +1,5 @@
 """The direct port of real nodes, as plain gRPC clients see it, also when a node dies under their calls."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

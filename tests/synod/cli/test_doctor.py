@@ -1,7 +1,5 @@
 """`synod doctor`: its judgement of facts, and what it gathers on this machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

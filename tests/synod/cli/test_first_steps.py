@@ -1,7 +1,5 @@
 """The first commands of the manual work as they stand."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

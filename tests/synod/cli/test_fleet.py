@@ -1,7 +1,5 @@
 """``synod instance`` and ``synod service`` on a real cluster: what operators do with both."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

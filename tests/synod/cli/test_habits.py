@@ -1,7 +1,5 @@
 """What somebody who knows Docker types."""
 
-from __future__ import annotations
-
 import pytest
 
 

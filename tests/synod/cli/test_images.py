@@ -1,7 +1,5 @@
 """``synod service create``, ``update`` and ``run --image``, with Docker and HAProxy."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """Job files and scripts: what they mean, and how they are refused."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

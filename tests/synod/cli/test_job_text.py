@@ -1,7 +1,5 @@
 """What ``synod job`` prints of the API's rows."""
 
-from __future__ import annotations
-
 from api.console import job_rows
 from synod.cli import job_text
 from tests.support.schedulers.jobs import C, World

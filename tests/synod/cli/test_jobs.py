@@ -1,7 +1,5 @@
 """``synod job`` on real processes, for an operator and for people with access keys."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A process that is started from an operator's shell leaves the operator's identity alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.rpc.client import identity

@@ -1,7 +1,5 @@
 """``synod kill`` ends what `synod up` started in the folder, and nothing else."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

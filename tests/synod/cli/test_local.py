@@ -1,7 +1,5 @@
 """The local cluster's life: up, down, killed, brought back, and what must not confuse it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

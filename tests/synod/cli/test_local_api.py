@@ -1,7 +1,5 @@
 """``synod up --api-port``: the ECS API as a process of the local cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

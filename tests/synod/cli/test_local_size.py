@@ -1,7 +1,5 @@
 """The agents of one machine share it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from agent.host.size import Size

@@ -1,7 +1,5 @@
 """When a cluster counts as ready, and what it is told to lack."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

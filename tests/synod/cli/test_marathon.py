@@ -1,7 +1,5 @@
 """`synod up --marathon` with real processes: an update behind a balancer, and Debian's Python client."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

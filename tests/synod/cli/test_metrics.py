@@ -1,7 +1,5 @@
 """Metrics, probes and alarms of real nodes; the documents that name metrics name those there are."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

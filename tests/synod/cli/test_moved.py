@@ -1,7 +1,5 @@
 """Clusters of real nodes that move: one node after the command, all of them after a note on each folder."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Offers as JSON: every form is read, and whatever is wrong is named by its place."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

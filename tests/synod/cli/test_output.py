@@ -1,7 +1,5 @@
 """Tables and lists that are printed while they are read."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``synod pool`` on real nodes, without a scheduler."""
 
-from __future__ import annotations
-
 from cluster import offers
 from cluster.kinds import Kind
 from cluster.offers.common import put_if

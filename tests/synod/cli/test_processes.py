@@ -1,7 +1,5 @@
 """A process is signalled only if it is still the one that was started."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

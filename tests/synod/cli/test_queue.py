@@ -1,7 +1,5 @@
 """Runs that wait for capacity, through the command line: one node, one agent, two schedulers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

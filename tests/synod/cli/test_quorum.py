@@ -1,7 +1,5 @@
 """The diagnosis by cases, and the command against real nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

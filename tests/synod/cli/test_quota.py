@@ -1,7 +1,5 @@
 """How ``synod quota`` reads amounts, and ``synod apply --team``."""
 
-from __future__ import annotations
-
 import click
 import pytest
 

@@ -1,7 +1,5 @@
 """Releases of a moving tag on a secured cluster, with a real Docker engine, a registry and boto3."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """An option that is given twice takes effect twice, or is refused. So is an empty value."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from unittest.mock import Mock

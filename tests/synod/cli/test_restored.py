@@ -1,7 +1,5 @@
 """A secure cluster is made, backed up and restored as the manual says; then everybody comes back."""
 
-from __future__ import annotations
-
 import configparser
 import shlex
 import shutil

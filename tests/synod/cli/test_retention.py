@@ -1,7 +1,5 @@
 """`synod retention`, `synod compact`, and a whole cluster on a disk that is full."""
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

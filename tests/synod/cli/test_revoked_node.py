@@ -1,7 +1,5 @@
 """A revoked node gets nothing more from its peers, until it is back with a new identity."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A node asks for each role, and says who was refused and who wrote what."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`synod secret rotate-key` on three real nodes."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cluster that nobody gets into without a token, made from nothing but what `synod init` prints."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from pathlib import Path

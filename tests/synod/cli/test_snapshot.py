@@ -1,7 +1,5 @@
 """Saving a running cluster, starting a new one from the file, and whether to trust either."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

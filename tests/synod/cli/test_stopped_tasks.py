@@ -1,7 +1,5 @@
 """Under a plain `synod up` without Docker: stopped tasks do not succeed, and images are not ignored."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """``synod systemd``: units that say what the programs understand, and how they begin, end and begin again."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

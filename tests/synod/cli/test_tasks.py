@@ -1,7 +1,5 @@
 """Tasks through the command line: one node, two agents, real processes."""
 
-from __future__ import annotations
-
 import json
 import runpy
 import socket

@@ -1,7 +1,5 @@
 """Commands of a team member who has only an access key, on a cluster with ``--tls require``."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """On a terminal, what users wrote is text; in a pipe it is what it was. On a real pseudo-terminal."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

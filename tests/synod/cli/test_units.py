@@ -1,7 +1,5 @@
 """Every option that takes a duration or a size has the grammar of job files."""
 
-from __future__ import annotations
-
 import random
 import re
 import time

@@ -1,7 +1,5 @@
 """What `synod up` finds on the machine, and what it keeps across restarts."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A FARGATE service in a new cluster under `synod up --tls require`, from its first machine to its last."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """`synod up --tls require`: a whole cluster whose processes do their work by their roles, and nobody else."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

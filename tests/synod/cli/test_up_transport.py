@@ -1,7 +1,5 @@
 """``--transport`` on real processes: a local cluster on grpcio, and the combinations that are refused."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

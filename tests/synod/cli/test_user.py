@@ -1,7 +1,5 @@
 """``synod user`` before it asks a cluster: what it refuses, and what it does to AWS's files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Bytes as JSON: output can be input again."""
 
-from __future__ import annotations
-
 import json
 
 import msgpack

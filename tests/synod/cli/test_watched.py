@@ -1,7 +1,5 @@
 """Agents, schedulers and the API as their operators see them: logs, probes, metrics, and the dashboard."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

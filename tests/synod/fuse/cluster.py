@@ -1,7 +1,5 @@
 """Three real nodes, each with its data on a FUSE disk of its own."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """FUSE disks, and clusters on them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path

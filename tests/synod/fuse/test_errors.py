@@ -1,7 +1,5 @@
 """Disk faults under a node: failing fsyncs, writes and reads, full and slow disks. Tests share a cluster."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Failed fsyncs under the storage layer, without a node: nothing is retried, and nothing is lost."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The FUSE disk's model, without FUSE: the data that survives a power loss."""
 
-from __future__ import annotations
-
 import errno
 import random
 

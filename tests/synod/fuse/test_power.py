@@ -1,7 +1,5 @@
 """Power loss under real nodes and a recorded load: on all nodes at once, on one, and with torn writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Machines made of namespaces: each has its own network, processes, host name, /etc, /opt and /var/lib."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

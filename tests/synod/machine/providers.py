@@ -3,8 +3,6 @@
 ``make test-providers`` and ``make conformance`` run this file; ``make test-system`` has no time for it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -4,8 +4,6 @@ Nothing here knows Synod's ports. They are read from ``/proc``, and one that doe
 open, so a port that is added later fails the tests until it is closed.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 import socket

@@ -1,7 +1,5 @@
 """A new cluster of machines encrypts or says why it cannot, and those that join follow it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@ It is one test, whose steps build on each other. Machine 3 has the stand-in for 
 The journal's directory is a mount point on machine 2, and a link on machine 3.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

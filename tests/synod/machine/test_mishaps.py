@@ -1,7 +1,5 @@
 """What a machine's commands say when something is wrong: at once, and with advice that fits a machine."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import signal

@@ -3,8 +3,6 @@
 ``providers.py`` has them on running machines.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 test_machines.py restores one at its old addresses.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

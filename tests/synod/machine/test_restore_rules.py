@@ -1,7 +1,5 @@
 """What a restore leaves on a machine's disk, and which history a machine follows. No cluster runs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

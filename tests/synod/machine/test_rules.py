@@ -1,7 +1,5 @@
 """Machines' tokens, voters, alarms and files: what needs no cluster."""
 
-from __future__ import annotations
-
 import random
 import sys
 from concurrent.futures import ThreadPoolExecutor

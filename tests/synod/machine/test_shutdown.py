@@ -1,7 +1,5 @@
 """The units by which a shutdown reaches an agent's tasks. Their commands are run as systemd would."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """A cluster of `synod up` is closed to other users and machines. See ``test_machines`` for the other kind."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import closing

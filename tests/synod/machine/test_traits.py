@@ -1,7 +1,5 @@
 """A worker's zone, attributes and GPUs: kept, passed on to its agent, and refused if they are mistyped."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from unittest.mock import Mock

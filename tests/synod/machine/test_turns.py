@@ -1,7 +1,5 @@
 """What an upgrade reports when its lock is lost, or cannot be had. No cluster runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import Mock

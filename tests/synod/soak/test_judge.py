@@ -1,7 +1,5 @@
 """What counts as levelling off, and how it is drawn."""
 
-from __future__ import annotations
-
 import random
 from xml.etree import ElementTree
 

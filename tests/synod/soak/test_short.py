@@ -1,7 +1,5 @@
 """The short form of ``make soak``: churn on a real cluster leaves no records behind."""
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The fixture ``synod_cluster``, as a user's tests use it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import replace

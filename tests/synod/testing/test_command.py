@@ -1,7 +1,5 @@
 """``synod chaos -- COMMAND``."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

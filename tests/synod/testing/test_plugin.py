@@ -1,7 +1,5 @@
 """The plugin in a user's own run of pytest, outside the checkout."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

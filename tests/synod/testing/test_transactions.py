@@ -1,7 +1,5 @@
 """Both fixtures check each run of a transaction's function, by every client."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

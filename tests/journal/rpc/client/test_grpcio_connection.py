@@ -1,7 +1,5 @@
 """``GrpcConnection``'s errors when its node refuses connections, vanishes, hangs or does not speak gRPC."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import AsyncIterator

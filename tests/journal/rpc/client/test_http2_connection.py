@@ -1,7 +1,5 @@
 """The built-in client's connection to a node: stream limits, reconnecting, and socket errors."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from functools import partial

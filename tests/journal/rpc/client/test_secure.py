@@ -1,7 +1,5 @@
 """Clients with an identity: calls over TLS, and the errors when one side does not trust the other."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

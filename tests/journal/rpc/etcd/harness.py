@@ -1,7 +1,5 @@
 """Runs blocking etcd tests in a second thread, against a real node in this process, or beside etcd."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Certificates and roles apply to etcd's API as to the native one, over gRPC and JSON."""
 
-from __future__ import annotations
-
 import ssl
 
 import grpc

@@ -6,8 +6,6 @@ mapped to the journal revision with the same change: requests are translated one
 ``ETCD_SEEDS=1000`` runs more seeds.
 """
 
-from __future__ import annotations
-
 import os
 from bisect import bisect_right
 from itertools import cycle

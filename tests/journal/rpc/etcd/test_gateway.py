@@ -1,7 +1,5 @@
 """etcd's JSON gateway: HTTP/1.1 on the gRPC port."""
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

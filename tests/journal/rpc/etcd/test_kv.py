@@ -1,7 +1,5 @@
 """etcd KV and lease cases beyond the differential test: isolation from Synod's own keys, races, sizes."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

@@ -1,7 +1,5 @@
 """etcd's leases that need more than the usual limits: long TTLs, 64-bit ids and many keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.limits import FOLD_LEASE_KEYS_MAX

@@ -1,7 +1,5 @@
 """Ranges on a key space, without a node: their responses against a plain model, and the work of a list."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

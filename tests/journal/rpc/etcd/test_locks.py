@@ -1,7 +1,5 @@
 """The Lock and Election services. Tests that take ``service`` run against a real etcd too."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

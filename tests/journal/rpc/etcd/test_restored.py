@@ -1,7 +1,5 @@
 """What etcd's clients see after restores that keep the cluster's id."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """etcd watches: ordering, progress notifications, cancellation and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from concurrent.futures import ThreadPoolExecutor

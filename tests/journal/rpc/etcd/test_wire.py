@@ -1,7 +1,5 @@
 """Responses that are encoded by hand or in parts, against protobuf's own encoding."""
 
-from __future__ import annotations
-
 import tracemalloc
 from random import Random
 

@@ -5,8 +5,6 @@ cross in one direction. h2 raises on any protocol error of ours. ``finish`` then
 compares the messages that arrived with those that were sent.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator, Mapping

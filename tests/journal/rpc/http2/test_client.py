@@ -1,7 +1,5 @@
 """The built-in HTTP/2 client, frame by frame: the frames it sends, and how it handles responses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

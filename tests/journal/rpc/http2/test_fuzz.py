@@ -3,8 +3,6 @@
 A failure names its seed. To replay that seed alone, run the test with ``FUZZ_SEED`` set to it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """HPACK table size: a change in SETTINGS is signalled at the start of the next block (RFC 7541, 4.2)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

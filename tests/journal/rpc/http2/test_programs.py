@@ -1,7 +1,5 @@
 """Third-party clients against the direct port: gRPC for Go and Node, Node's HTTP/2, curl and nghttp2."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

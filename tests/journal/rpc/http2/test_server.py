@@ -1,7 +1,5 @@
 """The built-in HTTP/2 server, frame by frame: valid client input."""
 
-from __future__ import annotations
-
 from journal.rpc import methods
 from journal.rpc.http2 import frames
 from journal.rpc.http2.frames import (

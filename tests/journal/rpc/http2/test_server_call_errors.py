@@ -1,7 +1,5 @@
 """The built-in HTTP/2 server, frame by frame: errors that fail a call but keep its connection open."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.rpc.http2 import frames

@@ -1,7 +1,5 @@
 """The built-in HTTP/2 server, frame by frame: errors that close the connection."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The built-in HTTP/2 server, frame by frame: flow control, and clients that do not read."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Pings between peers: reachability in each direction, and round-trip time."""
 
-from __future__ import annotations
-
 import pytest
 
 from journal.rpc.pb import paxos_pb2 as px

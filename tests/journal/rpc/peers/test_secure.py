@@ -3,8 +3,6 @@
 ``test_transport`` checks that the transport's guarantees also hold over TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

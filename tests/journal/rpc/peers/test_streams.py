@@ -1,7 +1,5 @@
 """A stream between two peers: writing parcels (batches of Paxos messages), framing, and how it ends."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The transport between nodes: delivery, reconnection, refusals, bounds."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from typing import Any, cast

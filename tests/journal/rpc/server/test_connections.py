@@ -1,7 +1,5 @@
 """A node's ports at their connection limit: which calls are refused, and which callers are still admitted."""
 
-from __future__ import annotations
-
 import grpc
 import grpc.aio
 

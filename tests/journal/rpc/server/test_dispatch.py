@@ -1,7 +1,5 @@
 """The dispatcher behind either server, called with plain grpcio: methods, refusals, limits and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Most tests write HTTP/2 frames by hand, because a gRPC library cannot be made to stall or to misbehave.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Authorization at a node's port: each role calls every method with its own certificate."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The Identity service: joining with a token, certificate renewal, CA rotation and revocation."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import asynccontextmanager

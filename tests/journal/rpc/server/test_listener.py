@@ -1,7 +1,5 @@
 """Connection admission: grpcio clients over TLS and plaintext, unauthenticated clients, and silent ones."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from datetime import timedelta

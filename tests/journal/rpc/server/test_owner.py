@@ -1,7 +1,5 @@
 """A node on loopback serves plaintext only to its own user and root, on both transports."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

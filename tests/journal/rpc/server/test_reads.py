@@ -1,7 +1,5 @@
 """Get, Scan, Outcome, leases, status and administration over gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The pacing of large messages, on a virtual clock."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The RPC server as a whole: health, reflection, listen addresses, garbage input and shutdown."""
 
-from __future__ import annotations
-
 import random
 import socket
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Readers' time slices of the event loop, on a virtual clock that only work and the loop's waits advance."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from functools import partial

@@ -1,7 +1,5 @@
 """Streaming calls, mostly frame by frame on the built-in server: flow control, stalled readers, errors."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Submit and SubmitOnce: forms, errors, order, backpressure, and streams in flight when a node stops."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager

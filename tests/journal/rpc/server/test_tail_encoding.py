@@ -1,7 +1,5 @@
 """A tail's commits, encoded by hand, compiled and interpreted."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

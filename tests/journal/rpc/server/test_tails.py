@@ -1,7 +1,5 @@
 """Tails over gRPC: contiguity, filters, limits, snapshots and termination."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
