@@ -35,6 +35,7 @@ from journal.program.exposure import named_peer_port
 from journal.program.skeleton import ProgramOptions
 from journal.security.access import Access, find_access
 from journal.util.lazy import dataclass
+lazy from journal.program.node_tls import find_identity
 
 _CGROUP = re.compile(r"[A-Za-z0-9_.-]+(/[A-Za-z0-9_.-]+)*")
 
@@ -129,7 +130,6 @@ class AgentOptions(ProgramOptions):
 
     def access(self) -> Access | None:
         """Without ``identity`` it is ``folder/identity``, if that exists."""
-        from journal.program.node_tls import find_identity  # it knows how to sign, which takes long to import
 
         return find_access(find_identity(self.identity, self.folder), self.tls)
 

@@ -42,6 +42,7 @@ from journal.security.audit import AUDIT_LOG_PATH
 from journal.util.endpoints import endpoint_of
 from journal.util.files import replacing
 from journal.util.lazy import dataclass
+lazy from api.metrics import metrics_of
 
 UNSAFE_SCAN_S = 30.0
 HEAD_BYTES_MAX = 64 * 1024
@@ -230,8 +231,6 @@ async def _serve(process: Process) -> None:
     stream = Stream(hub)
     app = replace(process.app, services=SERVICES)
     if options.http_listen:
-        from api.metrics import metrics_of
-
         watched.metrics.append(partial(metrics_of, app, stream))
     server = HttpServer(
         app.respond, log, limits_of(options.settings), refusal, door, lambda: stream.readers, app.oversized

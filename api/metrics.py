@@ -1,18 +1,14 @@
 """Prometheus metrics of an API process: the requests that it served, and the state of the clusters."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from prometheus_client.core import HistogramMetricFamily
+lazy from prometheus_client import Metric
 
 from cluster.reports.metrics import metrics_of as metrics_of_state
 from journal.program.metric_families import add, gauge
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
-
-    from api.core.app import App
-    from api.stream.route import Stream
+lazy from api.core.app import App
+lazy from api.stream.route import Stream
 
 
 def metrics_of(app: App, stream: Stream) -> Iterator[Metric]:

@@ -1,14 +1,11 @@
 """Metrics of a balancer and its HAProxy."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+
+lazy from prometheus_client import Metric
 
 from journal.program.metric_families import counter, counter_by, counter_table, gauge, gauge_by
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
-
-    from balancer.loop import Balancing
+lazy from balancer.loop import Balancing
 
 
 def metrics_of(balancing: Balancing) -> Iterator[Metric]:

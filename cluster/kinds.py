@@ -9,12 +9,10 @@ import re
 from enum import StrEnum
 from functools import cached_property
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from cluster.codec import Record
+lazy from cluster.codec import Record
 
 NAME = re.compile(r"[A-Za-z0-9_-]{1,255}")
 """Names never hold a slash, so a key splits in one way only."""

@@ -5,13 +5,10 @@ the agent starts again.
 """
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from journal.model.heartbeats import LEVEL_OF_1_1
-
-if TYPE_CHECKING:
-    from cluster.state import ClusterState, InstanceView
-    from journal.status import NodeStatus
+lazy from cluster.state import ClusterState, InstanceView
+lazy from journal.status import NodeStatus
 
 OLDEST_RELEASE = "1.1.0"
 WAY_FORWARD = f"Upgrade it to {OLDEST_RELEASE} first, or stop the whole cluster and start it on this release"

@@ -9,19 +9,18 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import trio
+lazy import httpx
 
 from cluster.ops import ClusterError
 from journal.security.access import Access
 from journal.security.identity import Role
 from journal.util.endpoints import endpoint_of, host_of, host_port
-
-if TYPE_CHECKING:
-    import httpx
-
-    from journal.security.policy import Caller
+lazy from journal.http import listeners
+lazy from journal.security.credentials import Credentials, host_name_of, identity_of
+lazy from journal.security.policy import Caller
 
 SPEAKS_PLAIN = "it has no TLS: start it with an identity"
 
@@ -40,13 +39,10 @@ class Peers:
     """Close it. ``access``: as whom to ask; None: plain, as nobody."""
 
     def __init__(self, timeout_s: float, access: Access | None, *, idle_max: int = 20) -> None:
-        import httpx
 
         self._access = access
         context: ssl.SSLContext | bool = False
         if access is not None:
-            from journal.security.credentials import Credentials
-
             # A context of its own, because httpx sets its protocols in it.
             context = Credentials(access.credentials.folder).client_context()
         limits = httpx.Limits(max_connections=100, max_keepalive_connections=idle_max, keepalive_expiry=15)
@@ -59,7 +55,6 @@ class Peers:
         self, peer: Peer, path: str, query: Mapping[str, str], body: bytes | None = None
     ) -> httpx.Response:
         """GET, or PUT a body. Raises ``AgentAway``."""
-        import httpx
 
         send = partial(self._http.request, "GET" if body is None else "PUT", params=query, content=body)
         try:
@@ -72,9 +67,6 @@ class Peers:
     async def _ask_by_tls(
         self, access: Access, peer: Peer, path: str, send: Callable[..., Awaitable[httpx.Response]]
     ) -> httpx.Response:
-        import httpx
-
-        from journal.security.credentials import host_name_of
 
         address, expected = peer.address, {"sni_hostname": host_name_of(peer.role)}
         try:
@@ -92,7 +84,6 @@ class Peers:
 
 def check_peer(certificate: Any, role: Role, name: str) -> None:
     """Raise ``AgentAway`` where a verified certificate is somebody else's."""
-    from journal.security.credentials import identity_of
 
     found = identity_of(certificate)
     if found is None or (found.role, found.name) != (role, name):
@@ -134,7 +125,6 @@ async def listen_for_peers(listen: str, endpoints: Sequence[str]) -> tuple[list[
 
     ``listen``: ``host:port``; "": any port, where the journal's ``endpoints`` reach this machine.
     """
-    from journal.http import listeners
 
     listen = listen or endpoint_of(await trio.to_thread.run_sync(address_towards, endpoints), 0)
     host = host_port(listen)[0]

@@ -5,6 +5,7 @@ from typing import Final
 
 from journal.model.workload import Keys, Workload
 from journal.offers import prefix_range
+lazy from cluster.records.events import ROUTED, routed
 
 _CHANGED: Final = re.compile(
     rb"(cluster|taskdef|balancer|names|secret|identity|blox)/|sqs/(queue|size|envelope)/|events/(rule|routed)"
@@ -34,6 +35,5 @@ class ClusterWorkload(Workload):
             created += [rule.create for _key, rule in rules]
         if not created:
             return None
-        from cluster.records.events import ROUTED, routed  # a node without rules never loads them
 
         return max(routed(keys.get(ROUTED)).revision, min(created))

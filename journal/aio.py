@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
+from typing import Any, Literal, Unpack, overload
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
 from journal.client.client_thread import ClientThread, Inbox, Settings, at_end_of_round
@@ -25,12 +25,10 @@ from journal.client.journal import DEFAULT, Timeout
 from journal.client.portal import Block, Portal
 from journal.client.turns import Signal
 from journal.connection import LINEARIZABLE, Consistency, ScanReply, TailMessage
-
-if TYPE_CHECKING:
-    from journal.client.replica import Listener
-    from journal.commits import Commit
-    from journal.snapshots.serve import SnapshotPart
-    from journal.versions import Record
+lazy from journal.client.replica import Listener
+lazy from journal.commits import Commit
+lazy from journal.snapshots.serve import SnapshotPart
+lazy from journal.versions import Record
 
 
 def _in_this_loop(function: Callable[..., object]) -> Callable[..., None]:

@@ -24,22 +24,19 @@ This module must not import grpc, asyncio or the node.
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from enum import Enum
-from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from journal.errors import Unavailable, WrongCluster
 from journal.types import NodeId, Revision, Slot
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from journal.commits import Commit
-    from journal.model.heartbeats import Heartbeat
-    from journal.offers import Verdict
-    from journal.pages import Page
-    from journal.paxos.changes import MemberChange
-    from journal.snapshots.serve import SnapshotPart
-    from journal.status import Activity, NodeMember, NodeStatus
-    from journal.versions import Record
-
+lazy from journal.commits import Commit
+lazy from journal.model.heartbeats import Heartbeat
+lazy from journal.offers import Verdict
+lazy from journal.pages import Page
+lazy from journal.paxos.changes import MemberChange
+lazy from journal.snapshots.serve import SnapshotPart
+lazy from journal.status import Activity, NodeMember, NodeStatus
+lazy from journal.versions import Record
 
 _REVISION_NONE = Revision(0)
 
@@ -106,7 +103,7 @@ class GetReply(NamedTuple):
 
     revision: Revision
     """The revision that was read: ``at`` if it was given, else the node's current one."""
-    records: list[Record | None]
+    records: "list[Record | None]"  # noqa: UP037
 
 
 class ScanReply(NamedTuple):
@@ -114,7 +111,7 @@ class ScanReply(NamedTuple):
 
     revision: Revision
     """The revision that was read: pass it as ``at`` of the next page."""
-    items: Page
+    items: "Page"  # noqa: UP037
     """The page's (key, record) pairs."""
     next_key: bytes | None
     """The start key of the next page, or in a reverse scan its exclusive end; None after the last page."""
@@ -130,7 +127,7 @@ class TailMessage(NamedTuple):
 
     first: Revision
     last: Revision
-    commits: Sequence[Commit]
+    commits: "Sequence[Commit]"  # noqa: UP037
     """In revision order, only those that match the tail's prefixes or keys, with only the matching changes;
     all commits if the tail has no filter."""
     current: Revision

@@ -6,7 +6,6 @@ So a client, a node and everything between them can run in one thread on virtual
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -21,9 +20,7 @@ from journal.paxos.changes import MemberChange
 from journal.snapshots.serve import SnapshotPart
 from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
-
-if TYPE_CHECKING:
-    from journal.security.vault import Vault
+lazy from journal.security.vault import Vault
 
 
 class _Call[T]:

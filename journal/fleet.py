@@ -1,12 +1,8 @@
 """Lease TTLs, polling intervals and backoff that grow with the *fleet*, so that it cannot overload the
 nodes. The fleet is the clients in low-traffic mode (``journal.client.quiet``), such as agents. PURE."""
 
-from typing import TYPE_CHECKING
-
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from journal.status import NodeStatus
+lazy from journal.status import NodeStatus
 
 SIZE_MAX, DECAY = 5_000, 0.9
 CLIENTS_PER_TTL_S = 50

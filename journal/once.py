@@ -10,7 +10,8 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+lazy from pathlib import Path
+lazy from random import SystemRandom, sample
 
 from journal.connection import LINEARIZABLE, LOCAL, OUT_OF_REACH_S, Consistency, GetReply, Level, NotSent
 from journal.errors import JournalError, NotLeader, Overloaded, SpaceFull, Unavailable, WrongCluster
@@ -22,15 +23,12 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.releases import check_status
 from journal.security.access import find_access
 from journal.types import Revision
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from journal.offers import Offer, Verdict
-    from journal.security.access import Access
-    from journal.security.credentials import Credentials
-    from journal.status import NodeStatus
-
+lazy from journal.client.errors import OfferId, OfferUnknown
+lazy from journal.offers import Expired, Offer, Verdict, pack_batch, pack_offer, unpack_verdicts
+lazy from journal.rpc.client.replies import record_of, status_of
+lazy from journal.security.access import Access
+lazy from journal.security.credentials import Credentials
+lazy from journal.status import NodeStatus
 
 CLIENT_ID_BYTES = 16
 ATTEMPT_TIMEOUT_S = 3.0
@@ -56,7 +54,6 @@ def statuses(
     endpoints: Sequence[str], cluster: str | None, timeout_s: float, access: Access | None = None
 ) -> dict[str, NodeStatus | str]:
     """Return each endpoint's status or error message. ``access``: the TLS settings; None means plaintext."""
-    from journal.rpc.client.replies import status_of
 
     metadata = cluster_metadata(cluster)
     answers: dict[str, NodeStatus | str] = {}
@@ -94,7 +91,6 @@ class Once:
     ) -> None:
         self._access = find_access(identity, tls)
         self._ask = ask if self._access is None else partial(ask, access=self._access)
-        from random import sample  # `synod status` needs only ``statuses``
 
         self._endpoints = sample(endpoints, len(endpoints))
         self._metadata = cluster_metadata(cluster)
@@ -104,7 +100,6 @@ class Once:
         self, keys: Sequence[bytes], *, at: int | None = None, consistency: Consistency = LINEARIZABLE
     ) -> GetReply:
         """Return the records of ``keys``, all at one revision, like ``Journal.get_many``."""
-        from journal.rpc.client.replies import record_of
 
         level = consistency if at is None else LINEARIZABLE
         request = pb.GetRequest(keys=keys, at=at, consistency=_LEVELS[level.level], at_least=level.revision)
@@ -123,7 +118,6 @@ class Once:
 
     def offer(self, offer: Offer) -> Verdict | JournalError:
         """Submit an offer; return its verdict or an error, like ``Journal.offer_many``."""
-        from journal.offers import Expired, pack_batch, pack_offer, unpack_verdicts
 
         client = self._new_client()
         tries = _Attempts(self._endpoints, self._timeout_s)
@@ -170,14 +164,12 @@ class Once:
             if not may_be_applied:
                 return error
             why = str(error)
-        from journal.client.errors import OfferId, OfferUnknown
 
         return OfferUnknown(OfferId(client, 1), why)
 
     def _new_client(self) -> bytes:
         if self._access is None:
             return os.urandom(CLIENT_ID_BYTES)
-        from random import SystemRandom
 
         return self._access.credentials.identity.new_client(SystemRandom())
 

@@ -3,16 +3,14 @@
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 lazy from bisect import bisect_left
 
 from journal.model.retention import Retention
 from journal.types import NodeId, Revision, Slot
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from journal.model.heartbeats import Heartbeat, UnsafeSetting
-    from journal.offers import Verdict
+lazy from journal.model.heartbeats import Heartbeat, UnsafeSetting
+lazy from journal.offers import Rejected, Verdict
 
 LATENCY_BOUNDS_S = (
     0.00005, 0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0
@@ -94,7 +92,6 @@ class Counters:
 
     def verdicts(self, batches: Iterable[Iterable[Verdict]]) -> None:
         """Add the rejected and expired offers of one log entry to ``offers_rejected``."""
-        from journal.offers import Rejected  # imported late: programs that only read a status do not need it
 
         for batch in batches:
             for verdict in batch:
@@ -270,7 +267,7 @@ class NodeStatus:
     """The approximate disk usage of the uncompacted history."""
     time_ms: int = 0
     """The node's wall clock; 0 from a node in this process, which also lists no ``processes``."""
-    processes: tuple[Heartbeat, ...] = ()
+    processes: "tuple[Heartbeat, ...]" = ()  # noqa: UP037
     """Schedulers and API processes that recently sent the node a heartbeat, and any with a problem."""
     restored_from: str = ""
     """The cluster whose snapshot the node's data directory was restored from; empty if none or unknown."""
@@ -280,7 +277,7 @@ class NodeStatus:
     """The number of ``tails`` that belong to clients in low-traffic mode, such as agents."""
     transport: str = ""
     """The server of its main port: grpcio or builtin. Empty from a node in this process."""
-    unsafe: tuple[UnsafeSetting, ...] = ()
+    unsafe: "tuple[UnsafeSetting, ...]" = ()  # noqa: UP037
     """The unsafe settings of this node, and of the processes that send it heartbeats."""
     reports_unsafe: bool = False
     """False from a node of 1.1.0 or earlier."""

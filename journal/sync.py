@@ -18,7 +18,7 @@ import inspect
 import threading
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import Any, Unpack
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
 from journal.client.client_thread import CLOSE_TIMEOUT_S as CLOSE_TIMEOUT_S
@@ -30,11 +30,9 @@ from journal.client.turns import Signal
 from journal.connection import LINEARIZABLE, Consistency, ScanReply, TailMessage
 from journal.offers import Member, Number
 from journal.types import Revision
-
-if TYPE_CHECKING:
-    from journal.commits import Commit
-    from journal.snapshots.serve import SnapshotPart
-    from journal.versions import Record
+lazy from journal.commits import Commit
+lazy from journal.snapshots.serve import SnapshotPart
+lazy from journal.versions import Record
 
 
 class _BlockingPortal(Portal):

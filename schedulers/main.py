@@ -6,7 +6,8 @@ and any number of copies may run at once.
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
-from typing import TYPE_CHECKING
+
+lazy from prometheus_client import Metric
 
 from cluster.controller import Controller, program
 from cluster.controller.runtime import Runtime
@@ -28,9 +29,7 @@ from schedulers.service.absences import AbsenceController
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.controller import ServiceController
 from schedulers.service.secrets import SecretController
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
+lazy from schedulers.metrics import metrics_of
 
 SERVICE = "service"
 QUEUE = "queue"
@@ -100,6 +99,5 @@ def run(options: SchedulerOptions) -> int:
 
 
 def _metrics(runtime: Runtime) -> Iterable[Metric]:
-    from schedulers.metrics import metrics_of  # only a process that is scraped pays for it
 
     return metrics_of(runtime)

@@ -1,15 +1,12 @@
 """HTTP client for agents."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+
+lazy import httpx
 
 from cluster.peers import Peer, Peers
 from journal.security.identity import Role
-
-if TYPE_CHECKING:
-    import httpx
-
-    from cluster.state import InstanceView
+lazy from cluster.state import InstanceView
 
 
 class Agents(Peers):

@@ -6,7 +6,6 @@ import signal
 import subprocess
 import uuid
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -17,10 +16,11 @@ from agent.sessions.beside import words_beside
 from journal.security.audit import Audit
 from journal.security.identity import Identity
 from journal.security.policy import Caller
-
-if TYPE_CHECKING:
-    from cluster.state import InstanceView
-    from journal.security.credentials import Credentials
+lazy from agent.client.sessions import at_agent
+lazy from agent.docker.api import DockerApi
+lazy from agent.sessions.in_docker import in_containers
+lazy from cluster.state import InstanceView
+lazy from journal.security.credentials import Credentials
 
 
 async def run_at(
@@ -35,7 +35,6 @@ async def run_at(
 
     Raises ``CannotRun`` or ``AgentAway``.
     """
-    from agent.client.sessions import at_agent
 
     wanted = wanted_here(task, container, tuple(command), has_terminal=use_tty)
     return await sit_at(at_agent(credentials, instance.record.logs, instance.id), wanted)
@@ -63,8 +62,6 @@ async def run_in(
 async def _run_in(place: Place, container: str, command: Sequence[str], use_tty: bool) -> int:
     if command and not place.is_docker:
         return await _beside_process(place, container, command)
-    from agent.docker.api import DockerApi
-    from agent.sessions.in_docker import in_containers
 
     async with DockerApi(place.socket) as api:
         wanted = wanted_here(place.task, container, tuple(command), has_terminal=use_tty)

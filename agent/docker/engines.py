@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import trio
+lazy import yaml
 
 from agent.docker.api import DockerApi
 from journal.util.lazy import dataclass
@@ -102,8 +103,6 @@ def cdi_gpus(directories: Iterable[str]) -> Iterator[str]:
     """Yield the names of NVIDIA's devices in an engine's CDI files. One that cannot be read has none."""
     for path in (path for directory in directories for path in Path(directory).glob("*")):
         if path.suffix in (".json", ".yaml"):
-            import yaml  # few machines have such a file
-
             with suppress(OSError, ValueError, KeyError, TypeError, yaml.YAMLError):
                 if (spec := yaml.safe_load(decode_text(path.read_bytes())))["kind"] == NVIDIA:
                     yield from (str(device["name"]) for device in spec["devices"])

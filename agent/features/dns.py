@@ -25,6 +25,7 @@ from agent.serve.task_metadata import engine_bridge
 from cluster.records.names import DNS_ATTRIBUTE
 from journal.util.endpoints import endpoint_of
 from journal.util.lazy import dataclass
+lazy from agent.dns.server import DnsServer
 
 ENGINE_S_MAX = 30.0
 """How long a predecessor's stand-in goes on answering because Docker has not listed its networks."""
@@ -76,7 +77,6 @@ class Dns(Feature):
         return cls(context, listening, resolvers, predecessor)
 
     async def run(self) -> None:
-        from agent.dns.server import DnsServer
 
         context, names = self.context, self.context.surroundings.names
         docker, routed = context.runtimes.docker, context.runtimes.routed_bridges

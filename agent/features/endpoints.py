@@ -16,6 +16,7 @@ from agent.serve.listener import Route
 from agent.serve.task_metadata import LIMITS, answering
 from journal.http import Door, HttpServer
 from journal.program.monitoring import version
+lazy from agent.serve.metrics import metrics_of, usage_of
 
 
 class TaskMetadata(Feature):
@@ -54,8 +55,6 @@ class Monitoring(Feature):
         watched.health = agent.presence.health
         watched.unsafe.extend(self.context.feature(Tenants).unsafe)
         if options.http_listen:
-            from agent.serve.metrics import metrics_of, usage_of
-
             watched.metrics.append(partial(metrics_of, agent))
             watched.metrics.append(partial(usage_of, self.context.feature(Usage).sampler))
         if options.introspection != OFF:

@@ -7,6 +7,8 @@ from functools import cached_property
 from agent.features import Feature
 from agent.runtime import Runtime
 from cluster.records.frameworks import EXECUTORS
+lazy from agent.executors.host import Host
+lazy from agent.executors.keeper import ExecutorKeeper
 
 
 class Executors(Feature):
@@ -20,8 +22,6 @@ class Executors(Feature):
 
     @cached_property
     def _keeper(self) -> Runtime:
-        from agent.executors.host import Host
-        from agent.executors.keeper import ExecutorKeeper
 
         context = self.context
         host = Host(

@@ -10,16 +10,16 @@ from agent.features.store import Store
 from agent.repeat import repeat
 from agent.serve.listener import Route
 from cluster.containers.images import KEEPS_IMAGES
+lazy from agent.images.fetcher import Fetcher
+lazy from agent.images.layers import Layers
+lazy from agent.images.serve import PATH, ImageServer
+lazy from agent.images.store import ImageStore
 
 COLLECT_S = 600.0
 
 
 class BuiltImages(Feature):
     def __init__(self, context: Context, engine: DockerApi) -> None:
-        from agent.images.fetcher import Fetcher
-        from agent.images.layers import Layers
-        from agent.images.serve import PATH, ImageServer
-        from agent.images.store import ImageStore
 
         super().__init__(context)
         store, agent, access = ImageStore(engine, context.folder.path), context.agent, context.access

@@ -18,6 +18,7 @@ import resource
 import select
 import signal
 import sys
+lazy from typing import Any, NoReturn
 
 if __name__ == "__main__":  # with -I -S, only the standard library is on the path
     sys.path.append(os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)))))
@@ -35,8 +36,6 @@ from agent.sandbox.limits import (
 )
 
 TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any, NoReturn
 
 VARIABLE = "SANDBOXED_"
 OWN_PROCESSES = 2

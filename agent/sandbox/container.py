@@ -11,6 +11,7 @@ import select
 import socket
 import sys
 import time
+lazy from typing import Any
 
 if __name__ == "__main__":  # with -I -S, only the standard library is on the path
     sys.path.append(os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)))))
@@ -18,8 +19,6 @@ if __name__ == "__main__":  # with -I -S, only the standard library is on the pa
 from agent.sandbox.limits import KILLED, READ_BYTES, SCRATCH, TICK_S, Meter, write_verdict
 
 TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 CALL_S_MAX = 30.0
 RETRY_S = 0.5

@@ -3,12 +3,11 @@
 import json
 import os
 import time
+lazy from typing import Any
 
 from agent.supervision.reasons import OUT_OF_MEMORY
 
 TYPE_CHECKING = False  # importing ``typing`` would take a fifth of a guard's start
-if TYPE_CHECKING:
-    from typing import Any
 
 VERDICT = "sandbox.json"
 """In the container's directory. Its fields replace those of the container's exit record."""

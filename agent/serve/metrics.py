@@ -2,17 +2,14 @@
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+
+lazy from prometheus_client import Metric
 
 from agent.host.size import CPU_UNITS_A_CORE
 from cluster.records import DesiredStatus, LastStatus
 from journal.program.metric_families import counter_table, gauge, gauge_by, gauge_table
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
-
-    from agent.control.loop import Agent
-    from agent.serve.sampler import Sampler
+lazy from agent.control.loop import Agent
+lazy from agent.serve.sampler import Sampler
 
 LABELS = ("task", "family", "service", "team")
 

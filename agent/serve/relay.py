@@ -10,9 +10,9 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import aclosing
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
 import trio
+lazy import httpx
 
 from cluster.kinds import Kind
 from cluster.records.api_processes import ApiProcess
@@ -24,9 +24,6 @@ from journal.http import Reply, Request, text
 from journal.security.credentials import Credentials, CredentialsUnusable, host_name_of
 from journal.security.identity import Role
 from journal.util.open_files import allowed
-
-if TYPE_CHECKING:
-    import httpx
 
 CALLS_MAX = 256
 """In flight on one agent. A task gets another only while it has fewer than are free."""
@@ -82,7 +79,6 @@ class Relay:
 
     async def _to(self, address: str, request: Request) -> Reply | str:
         """Return the response, or why nothing was sent: only then is it safe to try another process."""
-        import httpx
 
         try:
             reply = await self._exchange(address, request)
@@ -96,7 +92,6 @@ class Relay:
 
     async def _exchange(self, address: str, request: Request) -> Reply:
         """The target and the headers, even Host, stay as they were signed."""
-        import httpx
 
         target = f"{request.path}?{request.query_string}" if request.query_string else request.path
         headers = _end_to_end(request.headers) | {"forwarded": RELAYED}
@@ -121,7 +116,6 @@ class Relay:
 
     def _transport(self) -> httpx.AsyncHTTPTransport:
         """Return the connections of the current certificate. Calls on earlier ones get time to finish."""
-        import httpx
 
         context = self._credentials.client_context()
         if self._pool is None or self._pool[0] is not context:

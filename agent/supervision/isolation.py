@@ -6,12 +6,10 @@ import os
 import resource
 import signal
 import warnings  # noqa: F401  # os.execvpe imports it, when the task's user may be unable to read it
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
+lazy from collections.abc import Iterable, Iterator, Mapping
 
 from agent.supervision.state import call_libc, is_alive, read_bytes, read_json, write_all
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
 
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_SLAVE = 1, 32, 4096, 16384, 1 << 19

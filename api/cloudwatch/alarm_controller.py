@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import trio
 
@@ -27,9 +27,7 @@ from cluster.measure.queries import answer
 from cluster.records.alarms import Alarm
 from journal.errors import JournalError
 from schedulers.service.alarms import awaited
-
-if TYPE_CHECKING:
-    from cluster.measure.reader import Reader
+lazy from cluster.measure.reader import Reader
 
 READS_AT_ONCE = 8
 READ_TIMEOUT_S = 20.0

@@ -38,6 +38,7 @@ from cluster.records.protections import Protection
 from cluster.state import ClusterState
 from cluster.update import SetAside
 from journal.offers import Offer, prefix_range
+lazy from cluster.measure.catalog import why_never
 
 ALARMS_MAX, COMPOSITES_MAX = 1_000, 200
 
@@ -51,7 +52,6 @@ ALARMS_MAX, COMPOSITES_MAX = 1_000, 200
 )
 async def put_metric_alarm(call: Call[Arns]) -> None:
     """Create an alarm, or replace all of one except its tags and its state."""
-    from cluster.measure.catalog import why_never
 
     new = read_alarm(call.params)
     old = _find(call.state, new.name)

@@ -1,7 +1,6 @@
 """This process's metrics reader, and its sampler of SQS queue depths from its existing replica."""
 
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -9,9 +8,7 @@ from api.core.calls import Api
 from cluster.measure.depths import SAMPLE_S
 from cluster.measure.queues import QueueMetrics
 from cluster.messages.backlog import Backlog
-
-if TYPE_CHECKING:
-    from cluster.measure.reader import Reader
+lazy from cluster.measure.reader import Reader, open_reader
 
 
 class Sampler:
@@ -46,7 +43,6 @@ def sampler_of(api: Api) -> Sampler:
 
 def reader_of(api: Api) -> AbstractAsyncContextManager[Reader]:
     """Open a reader of all metrics. It is cheap enough for one call."""
-    from cluster.measure.reader import open_reader
 
     sampler = sampler_of(api)
     queues = sampler.metrics if sampler.is_running else None

@@ -19,6 +19,9 @@ from cluster.state import ClusterState, ServiceView
 from journal.offers import Offer
 from schedulers.scaling.facts import tracked
 from schedulers.scaling.tracking import USAGE
+lazy from api.autoscaling.tracking import metrics_of
+lazy from api.cloudwatch.rights import to_read
+lazy from cluster.measure.catalog import why_never
 
 COUNTS, WAITS = range(COUNT_MAX + 1), range(WAIT_S_MAX + 1)
 _COUNTED = ("queue", "metric")
@@ -73,11 +76,8 @@ async def put_autoscaling(
             session.note(f"synod: {line}")
     if queue and await session.journal.get(queue_key(queue)) is None:
         session.note(f"synod: there is no queue {queue}; until there is, no task is removed")
-    if metric and (named := added["metric"].metric):
-        from cluster.measure.catalog import why_never
-
-        if why := why_never(named):
-            session.note(f"synod: --metric will never have data: {why}")
+    if metric and (named := added["metric"].metric) and (why := why_never(named)):
+        session.note(f"synod: --metric will never have data: {why}")
     await session.warn_no_scheduler()
     return {"cluster": cluster, "service": name, "scaling": scaling_shown(feed.state, cluster, name)}
 
@@ -104,9 +104,6 @@ async def _require(session: Session, cluster: str, name: str, *actions: str) -> 
 async def _require_reads(session: Session, added: Mapping[str, Tracking]) -> None:
     """Scaling activities show the values of a policy's metric."""
     if any(name in added for name in _COUNTED):
-        from api.autoscaling.tracking import metrics_of
-        from api.cloudwatch.rights import to_read
-
         metrics = [metric for tracking in added.values() for metric in metrics_of(tracking)]
         await session.permissions.require_all([to_read(session.permissions.arns, it) for it in metrics])
 

@@ -3,6 +3,8 @@
 from dataclasses import replace
 from typing import Annotated, Any
 
+lazy from cryptography import x509
+
 from api.auth.policy.needs import Need
 from api.commands.expose import PORTS
 from api.commands.session import Json, Misused, Rejected, Session
@@ -53,7 +55,6 @@ async def configure_acme(
 
 
 def _check_root(pem: str) -> None:
-    from cryptography import x509
 
     try:
         x509.load_pem_x509_certificates(pem.encode())

@@ -38,6 +38,8 @@ from cluster.state import ClusterState, JobView
 from cluster.syntax import index_sets
 from journal.offers import Offer, prefix_range
 from schedulers.job.pending import need_of_run
+lazy from api.commands.job_logs import last_lines
+lazy from api.commands.submission import check_storable, prepare, store
 
 PAGE_ROWS = 200
 SINGLETONS_MAX = 200
@@ -71,7 +73,6 @@ async def submit_job(
     (see ``journal.model.heartbeats``).
     With ``dry_run``, check it likewise, write nothing, and return its ``steps``.
     """
-    from api.commands.submission import check_storable, prepare, store
 
     if wait:
         await session.permissions.require_own_work(SEE, cluster)
@@ -265,8 +266,6 @@ async def _description(session: Session, view: JobView) -> Json:
     document["failures"] = [job_rows.attempt_row(state, cluster, it, view.job.step(it.step)) for it in failed]
     document["has_outputs"] |= any(attempt.output_bytes for attempt in failed)
     if failed:
-        from api.commands.job_logs import last_lines
-
         names = [step.run.task_definition for attempt in failed if (step := view.job.step(attempt.step))]
         await session.narrow(cluster, lambda excerpt: excerpt.add_definitions(names))
         await session.narrow(cluster, lambda excerpt: excerpt.add_tasks(failed))

@@ -46,6 +46,9 @@ from cluster.state import ClusterState, ServiceView
 from cluster.status.health import running_count, service_health
 from journal.offers import Offer
 from schedulers.service.placing import desired_count
+lazy from api.commands.advice import command_log
+lazy from api.compose.files import project_of, start_first
+lazy from api.compose.load import File, Source, load
 
 UNCHANGED = "Nothing was changed."
 PASTED_BYTES_MAX, PASTED_VALUES_MAX = 64 * 1024, 3000
@@ -87,8 +90,6 @@ async def apply_compose(
     session: Session, *, cluster: str, text: str, name: str = "", team: str = "", dry_run: bool = False
 ) -> Json:
     """Apply a pasted Compose file, without variables or other files. Returns as ``apply_project``."""
-    from api.compose.files import project_of, start_first
-    from api.compose.load import File, Source, load
 
     await session.permissions.require_own_work("ecs:ListServices", cluster)
     files = [File("the file", text.encode(errors="replace"))]
@@ -276,11 +277,12 @@ async def wait_project(session: Session, *, cluster: str, name: str) -> Json:
 
     state = await wait_showing(session, is_settled, lines)
     result = {"cluster": cluster, "project": row, "failure": row["failure"]}
-    if row["failed_service"] and (view := state.service(cluster, row["failed_service"])):
-        from api.commands.advice import command_log
-
-        if (log := await command_log(session, state, view)) is not None:
-            result["log"] = log
+    if (
+        row["failed_service"]
+        and (view := state.service(cluster, row["failed_service"]))
+        and (log := await command_log(session, state, view)) is not None
+    ):
+        result["log"] = log
     return result
 
 

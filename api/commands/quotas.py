@@ -21,6 +21,8 @@ from cluster.state import ClusterState
 from cluster.update import change
 from journal.offers import Offer
 from schedulers.job.why import waiting
+lazy from api.core.followers import followers, on_all_buses
+lazy from api.events.arns import cluster_of_target
 
 HOUR_MS = 3_600_000
 SHARES_MAX = 1_000
@@ -132,7 +134,6 @@ def check_room_for_share(state: ClusterState, cluster: str) -> None:
 
 async def check_no_follower(session: Session, state: ClusterState, cluster: str, team: str) -> None:
     """Refuse a team's first share while a schedule or rule would run the team's next revision unconfined."""
-    from api.core.followers import followers
 
     if team == cluster or team in state.shares(cluster):
         return
@@ -200,8 +201,6 @@ def _warnings(state: ClusterState, cluster: str, team: str) -> Iterator[str]:
 
 async def _count_rules(session: Session, cluster: str, team: str) -> int:
     """Count the rules that start work in a cluster at a team's expense."""
-    from api.core.followers import on_all_buses
-    from api.events.arns import cluster_of_target
 
     return sum(
         any(

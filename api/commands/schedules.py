@@ -32,6 +32,7 @@ from schedulers.run_task import define_command, family_of_command
 from schedulers.schedule.decide import check_due, next_due
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
+lazy from api.commands.submission import prepare, store
 
 STARTED_BY_RULE = "events-rule/"
 
@@ -154,7 +155,6 @@ async def put_job_schedule(
 
     The team is never kept: it is a part of the job, whose files have been sent in that team's name.
     """
-    from api.commands.submission import prepare, store
 
     given = {"timezone": timezone, "overlap": overlap, "deadline": deadline}
     stored = await _stored_options(session, cluster, name)

@@ -23,6 +23,11 @@ from cluster.update import change
 from journal.offers import Offer
 from schedulers.service.bounds import breaker_threshold
 from schedulers.service.placing import desired_count
+lazy from api.commands.advice import advise
+lazy from api.ecs.amended import redeploy
+lazy from cluster.autoscaling.scaling import scaled
+lazy from cluster.deployments.service_warnings import missing_roles
+lazy from schedulers.scaling.shown import shown
 
 
 async def list_services(session: Session, *, cluster: str, include_inactive: bool = False) -> Json:
@@ -36,8 +41,6 @@ async def list_services(session: Session, *, cluster: str, include_inactive: boo
 
 
 async def describe_service(session: Session, *, cluster: str, name: str) -> Json:
-    from cluster.autoscaling.scaling import scaled
-    from cluster.deployments.service_warnings import missing_roles
 
     await session.narrow(cluster, Excerpt.add_live)
     view = await permitted_service(session, cluster, name, "DescribeServices")
@@ -58,11 +61,9 @@ async def describe_service(session: Session, *, cluster: str, name: str) -> Json
 
 def scaling_shown(state: ClusterState, cluster: str, name: str) -> Json | None:
     """Return how a service scales, and its latest activities; None if it does not."""
-    from cluster.autoscaling.scaling import scaled
 
     if (of := scaled(state, cluster, name)) is None:
         return None
-    from schedulers.scaling.shown import shown
 
     return shown(of)
 
@@ -92,7 +93,6 @@ async def roll_back_service(
     quiet: bool = False,
 ) -> Json:
     """Deploy an earlier task definition with the image digests that it ran with. Returns as ``outcome``."""
-    from api.ecs.amended import redeploy
 
     view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
     present = view.service.task_definition
@@ -233,8 +233,6 @@ async def _settled(
     view = find_service(state, cluster, name)
     result: Json = {"service": _described(state, view), "failure": failure(state, view)}
     if fail_fast and result["failure"] and view.service.status is ServiceStatus.ACTIVE:
-        from api.commands.advice import advise
-
         result |= await advise(session, state, view)
     return result
 

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from dataclasses import MISSING, make_dataclass
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, get_type_hints
+from typing import Any, get_type_hints
 
 import trio
 
@@ -25,16 +25,15 @@ from cluster.ops import ClusterError, find_cluster, near
 from cluster.outdated import outdated_programs, refusal
 from journal.client import Journal
 from journal.errors import JournalError
-
-if TYPE_CHECKING:
-    from agent.client.logs import LogReader
-    from api.core.calls import Call
-    from api.stream.hub import Hub
-    from cluster.excerpt import Excerpt
-    from cluster.feed import Feed
-    from cluster.state import ClusterState
-    from journal.security.access import Access
-    from journal.status import NodeStatus
+lazy from agent.client.logs import LogReader
+lazy from api.core.calls import Call
+lazy from api.stream.hub import Hub
+lazy from cluster.excerpt import Excerpt
+lazy from cluster.feed import Feed
+lazy from cluster.state import ClusterState
+lazy from cluster.status.processes import of_scheduler, older_schedulers
+lazy from journal.security.access import Access
+lazy from journal.status import NodeStatus
 
 Json = dict[str, Any]
 
@@ -205,14 +204,12 @@ class Session(ABC):
 
     async def no_scheduler(self) -> str:
         """Return that warning; empty if a scheduler is running."""
-        from cluster.status.processes import of_scheduler
 
         problem = of_scheduler(await self.statuses_until("scheduler"))
         return problem.message if problem.text else ""
 
     async def require_new_schedulers(self, feature: str) -> None:
         """Raise ``Rejected`` if a scheduler runs that would ignore a feature that is new in this release."""
-        from cluster.status.processes import older_schedulers
 
         if older := older_schedulers(await self.statuses_until("scheduler")):
             raise Rejected(

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence, Sized
 from dataclasses import asdict, fields, replace
 from functools import partial
 from itertools import filterfalse, groupby
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
@@ -20,9 +20,15 @@ from cluster.records import ConstraintType, PlacementConstraint, PlacementStrate
 from cluster.records.jobs import GANG_TASKS_MAX as QUEUED_GANG_TASKS_MAX
 from cluster.state import ClusterState, TaskView
 from cluster.status.progress import tasks_progress
-
-if TYPE_CHECKING:
-    from schedulers.run_task import RunResult
+lazy from api.commands.runs import attribute_constraints, queue_run
+lazy from api.commands.scale_in import stop_and_lower
+lazy from api.commands.service_edits import check_image, check_networks
+lazy from api.ecs.expressions import CONSTRAINTS_MAX
+lazy from api.ecs.run_task import STRATEGIES_MAX
+lazy from cluster.fit.feasible import POOL
+lazy from schedulers import run_task
+lazy from schedulers.placement import strategy_of
+lazy from schedulers.run_task import RunResult, family_of_command, have_stopped
 
 PAGE_ROWS = 200
 BATCH_TASKS = 200
@@ -83,8 +89,6 @@ async def run_command(
     Sends the placements batch by batch, and equal failures once, with their ``count``.
     With ``wait``, it then sends the tasks in pages, once they have stopped.
     """
-    from api.commands.service_edits import check_image, check_networks
-    from schedulers import run_task
 
     if (interactive or terminal) and (not image or count > 1 or queue or wait or sandbox is not None):
         raise Misused(
@@ -132,8 +136,6 @@ async def run_command(
         }
         whose: dict[str, Any] = {"started_by": "synod-run", "team": payer.team, "confined": payer.confined}
         if queue:
-            from api.commands.runs import attribute_constraints, queue_run
-
             required += tuple(attribute_constraints(attributes))
             run = QueuedRun(
                 task_definition=(
@@ -188,7 +190,6 @@ async def wait_tasks(session: Session, *, cluster: str, tasks: tuple[str, ...]) 
 
 
 async def _until_stopped(session: Session, cluster: str, tasks: Sequence[str]) -> list[TaskView]:
-    from schedulers.run_task import have_stopped
 
     def views(state: ClusterState) -> list[TaskView]:
         return [view for task in tasks if (view := state.task(cluster, task))]
@@ -207,7 +208,6 @@ async def _in_batches(
     session: Session, cluster: str, place: Callable[..., Awaitable[RunResult]], count: int, batch: int
 ) -> list[str]:
     """Place ``count`` tasks; return the ids of those that were placed. After a failure no more are tried."""
-    from cluster.fit.feasible import POOL
 
     placed: list[str] = []
     conflicts, by_pool = 0, Counter[str]()
@@ -235,8 +235,6 @@ async def _in_batches(
 
 def _check_placement(strategy: Sized, constraints: Sized, attributes: Sized, gang: int) -> None:
     """Apply RunTask's limits: each of these is evaluated for every instance."""
-    from api.ecs.expressions import CONSTRAINTS_MAX
-    from api.ecs.run_task import STRATEGIES_MAX
 
     if gang > GANG_TASKS_MAX:
         raise Misused(f"--gang takes a --count of at most {GANG_TASKS_MAX} with an access key")
@@ -254,7 +252,6 @@ async def permitted_family(
 
     The default is ``run-PROGRAM``; for a team, which owns only what is named after it, ``TEAM-run-PROGRAM``.
     """
-    from schedulers.run_task import family_of_command
 
     permissions, register = session.permissions, "ecs:RegisterTaskDefinition"
     if not command:
@@ -284,7 +281,6 @@ def placement_of(
     strategies: Sequence[str], constraints: Sequence[str]
 ) -> tuple[tuple[PlacementStrategy, ...], tuple[PlacementConstraint, ...]]:
     """Parse ``--strategy`` and ``--constraint``. Raises ``StrategyInvalid``."""
-    from schedulers.placement import strategy_of
 
     return tuple(map(strategy_of, strategies)), tuple(
         PlacementConstraint(type=ConstraintType.DISTINCT_INSTANCE)
@@ -318,8 +314,6 @@ async def stop_tasks(
             views.append(ops.find_task(feed.state, cluster, prefix, keep))
         await session.permissions.require("ecs:StopTask", f"task/{cluster}/{views[-1].id}", cluster)
     if scale_in and views:
-        from api.commands.scale_in import stop_and_lower
-
         await stop_and_lower(session, cluster, views, reason)
     else:
         revisions = [

@@ -35,6 +35,7 @@ from schedulers.job.runs import STEP, task_id
 from schedulers.schedule.decide import next_due
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
+lazy from schedulers.scaling.shown import shown
 
 HISTORY_S_MAX = 2.0
 """To find a rollback. The rest of a service's page does not need the journal."""
@@ -141,7 +142,6 @@ def _scaling(state: ClusterState, cluster: str, name: str) -> Json | None:
     """Its decisions are among the service's events."""
     if (of := scaled(state, cluster, name)) is None:
         return None
-    from schedulers.scaling.shown import shown
 
     return {key: value for key, value in shown(of).items() if key != "activities"}
 

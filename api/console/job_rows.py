@@ -3,16 +3,14 @@
 from collections import Counter
 from collections.abc import Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cluster.records import LastStatus
 from cluster.records.jobs import Attempt, Step
 from cluster.state import ClusterState, JobView
 from cluster.state.jobs import Tally
 from cluster.syntax import index_sets
-
-if TYPE_CHECKING:
-    from schedulers.job.why import Waiting
+lazy from schedulers.job.why import Waiting, waiting
 
 Json = dict[str, Any]
 RUNNING_SHOWN = 20
@@ -99,7 +97,6 @@ def _counts(tally: Tally) -> dict[str, int]:
 def waiting_of(state: ClusterState, view: JobView, now: float) -> list[Waiting]:
     if view.state.has_ended:
         return []
-    from schedulers.job.why import waiting
 
     return [row for row in waiting(state, view.cluster, now) if row.job == view.id]
 

@@ -9,7 +9,6 @@ import shlex
 from collections import Counter
 from collections.abc import AsyncGenerator
 from dataclasses import field
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -26,9 +25,7 @@ from cluster.access.exec import exec_refusal
 from cluster.ops import ClusterError
 from journal.http import Reply
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from api.console.screen import Screen
+lazy from api.console.screen import Screen
 
 TERMINALS_MAX = 64
 TERMINALS_OF_USER_MAX = 8
@@ -48,7 +45,7 @@ REST = 3
 class _Terminal:
     user: str
     need: Need
-    screen: Screen
+    screen: "Screen"  # noqa: UP037
     watched: trio.CancelScope = field(default_factory=trio.CancelScope)
     changed: trio.Event = field(default_factory=trio.Event)
     command: Command | None = None
@@ -108,7 +105,6 @@ class Terminals:
             columns=columns,
         )
         name = secrets.token_hex(16)
-        from api.console.screen import Screen  # its tables of characters take 2 MiB
 
         self._open[name] = _Terminal(user, need, Screen(ROWS, columns))
         visit.audit.ran(visit.request.caller, visit.who, need.resource, shlex.join(command))

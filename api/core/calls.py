@@ -9,9 +9,10 @@ import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import field
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from structlog.typing import FilteringBoundLogger
+lazy from prometheus_client import Metric
 
 from api.auth.policy.builtin import Builtin, Permissions
 from api.auth.policy.needs import Need
@@ -36,11 +37,7 @@ from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
 from journal.offers import Offer
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
-
-    from journal.security.access import Access
+lazy from journal.security.access import Access
 
 type StillEmpty = Callable[[ClusterState], Offer]
 """Returns the condition that an instance has no logs left to move, or raises ``ApiError``."""
@@ -66,7 +63,7 @@ class Api:
     rng: random.Random
     log: FilteringBoundLogger
     teams: Teams = NO_TEAMS
-    access: Access | None = None
+    access: "Access | None" = None  # noqa: UP037
     """As whom the process asks agents and balancers for metrics; None: as nobody."""
     queues: Queues = _NO_QUEUES
     """This process's copy of the message queues. By default a new one, which knows ``teams``."""
@@ -268,7 +265,7 @@ class Background:
     controllers: Sequence[Controller] = ()
     tasks: Sequence[Callable[[], Awaitable[None]]] = ()
     """Work that is no controller, such as delivering events. Each runs until it is cancelled."""
-    metrics: Callable[[], Iterable[Metric]] = tuple
+    metrics: "Callable[[], Iterable[Metric]]" = tuple  # noqa: UP037
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

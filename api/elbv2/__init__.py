@@ -20,13 +20,13 @@ from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Api, Background, Service
 from api.elbv2 import attributes, balancers, groups, listeners, moves, rights, rules, tags, targets
+lazy from api.elbv2.certifier import Certifier
+lazy from api.elbv2.outgoing import OutgoingServices
 
 HANDLERS = handlers_in(attributes, balancers, groups, listeners, rules, tags, targets)
 
 
 def _background(api: Api) -> Background:
-    from api.elbv2.certifier import Certifier  # commands have no use for them
-    from api.elbv2.outgoing import OutgoingServices
 
     return Background([Certifier(api), moves.RouteMoves(), OutgoingServices()])
 

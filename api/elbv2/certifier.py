@@ -13,7 +13,6 @@ from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from math import inf
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -40,9 +39,7 @@ from journal.client.transactions import Transaction
 from journal.errors import VaultClosed
 from journal.offers import Offer
 from journal.recipes import lock
-
-if TYPE_CHECKING:
-    from api.elbv2.acme_client import Order
+lazy from api.elbv2.acme_client import Order, RenewalInfo, thumbprint_of
 
 ACCOUNT_KEY = SECRETS + "account"
 """No host has this name: it lacks a dot."""
@@ -210,7 +207,6 @@ class _Attempt:
     async def run(self) -> float:
         """Return when to look again, in seconds."""
         await _in_thread(import_module, "api.elbv2.acme_client")
-        from api.elbv2.acme_client import Order, thumbprint_of
 
         silent: dict[str, str] = {}
         directory = directory_of(self._settings)
@@ -240,7 +236,6 @@ class _Attempt:
     async def check(self) -> None:
         """Ask the CA when to renew. If that fails, its earlier advice stands."""
         await _in_thread(import_module, "api.elbv2.acme_client")
-        from api.elbv2.acme_client import RenewalInfo
 
         api, directory, advised_at = self._api, directory_of(self._settings), self._certificate.advised_at
         info = RenewalInfo(replace(self._settings, directory=directory), self._host)

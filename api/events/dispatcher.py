@@ -10,9 +10,9 @@ import math
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
+lazy from prometheus_client import Metric
 
 from api.core.calls import Api, Background
 from api.ecs.arns import EcsArns
@@ -27,9 +27,7 @@ from journal.commits import Commit
 from journal.errors import JournalError
 from journal.offers import Offer, prefix_range
 from journal.recipes import lock
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
+lazy from journal.program.metric_families import counter_by, gauge
 
 LOCK_TTL_S = 10.0
 RETRY_S = 1.0
@@ -51,10 +49,6 @@ class Dispatcher:
         return sum(map(len, self._outbox.lanes.values())) if self._outbox else 0
 
     def metrics(self) -> Iterable[Metric]:
-        from journal.program.metric_families import (  # only a process that is scraped pays for it
-            counter_by,
-            gauge,
-        )
 
         yield gauge("synod_api_event_backlog", "Events that wait for a target of a rule.", self.backlog)
         yield counter_by(

@@ -4,7 +4,8 @@ import os
 import random
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+
+lazy from prometheus_client import Metric
 
 from cluster.controller import Controller
 from cluster.controller.runtime import Runtime, prefixes_of
@@ -12,10 +13,7 @@ from cluster.feed import share
 from journal.collector import calm_the_collector
 from journal.program.monitoring import Monitoring
 from journal.program.skeleton import ProgramOptions, open_program, run_with
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
-
+lazy from cluster.controller.metrics import metrics_of
 
 Metrics = Callable[[Runtime], Iterable["Metric"]]
 
@@ -61,7 +59,6 @@ async def run_watched(runtime: Runtime, watched: Monitoring) -> None:
     """Run, with failing keys in the process's heartbeats and metrics, once it is known what time it is."""
 
     def metrics() -> Iterable[Metric]:
-        from cluster.controller.metrics import metrics_of  # only a process that is scraped pays for it
 
         return metrics_of(runtime)
 

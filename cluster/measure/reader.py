@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
-from typing import TYPE_CHECKING
 
 from cluster.measure.gather import Gatherer
 from cluster.measure.model import Series, Source
@@ -13,11 +12,9 @@ from cluster.measure.task_counts import TaskCounts
 from cluster.measure.traffic import TrafficSource
 from cluster.measure.usage import TaskUsage, UsageSource
 from cluster.records.metrics import Metric
-
-if TYPE_CHECKING:
-    from cluster.state import ClusterState
-    from journal.client import Journal
-    from journal.security.access import Access
+lazy from cluster.state import ClusterState
+lazy from journal.client import Journal
+lazy from journal.security.access import Access
 
 
 class Reader:

@@ -3,7 +3,7 @@
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from math import ceil, inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from cluster.measure.history import INTERVAL_S
 from cluster.measure.model import Point, Series, by_minutes, in_periods
@@ -11,9 +11,7 @@ from cluster.measure.namespaces import INSIGHTS, TASK_COUNTS_KEEP_S
 from cluster.records import LastStatus, ServiceStatus
 from cluster.records.instances import GRACE_S_DEFAULT
 from cluster.records.metrics import Metric
-
-if TYPE_CHECKING:
-    from cluster.state import ClusterState, TaskView
+lazy from cluster.state import ClusterState, TaskView
 
 RUNNING: Final = "RunningTaskCount"
 NAMES: Final = (RUNNING, "PendingTaskCount")

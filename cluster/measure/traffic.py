@@ -1,7 +1,7 @@
 """The namespaces of load balancers, from the histories of all balancer processes."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from cluster.measure import namespaces
 from cluster.measure.history import Found, Query
@@ -11,10 +11,8 @@ from cluster.peers import Peer
 from cluster.records import Balancer, TargetGroup
 from cluster.records.metrics import Metric
 from journal.security.identity import Role
-
-if TYPE_CHECKING:
-    from cluster.measure.gather import Gathered, Gatherer
-    from cluster.state import ClusterState
+lazy from cluster.measure.gather import Gathered, Gatherer
+lazy from cluster.state import ClusterState
 
 APPLICATION, NETWORK = namespaces.APPLICATION, namespaces.NETWORK
 GROUP, BALANCER = "TargetGroup", "LoadBalancer"

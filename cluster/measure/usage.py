@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from cluster.measure.gather import NO_HISTORY, Gathered, Gatherer
 from cluster.measure.history import Query, Row
@@ -15,9 +15,7 @@ from cluster.records import InstanceStatus, Service, ServiceStatus
 from cluster.records.metrics import Metric
 from cluster.records.tasks import SERVICE_GROUP
 from journal.security.identity import Role
-
-if TYPE_CHECKING:
-    from cluster.state import ClusterState, InstanceView
+lazy from cluster.state import ClusterState, InstanceView
 
 METRICS: Final = {
     "CPUUtilization": (USED, "cpu"),

@@ -3,12 +3,13 @@
 import re
 from contextlib import suppress
 
+lazy from cryptography import x509
+
 _HOST = re.compile(r"(\*\.)?[a-z0-9_.-]{1,253}")
 
 
 def names_in(pem: bytes) -> set[str]:
     """Return the alternative and common names of the first certificate; none if there is no certificate."""
-    from cryptography import x509  # slow to import, and most balancers never need it
 
     names: list[str] = []
     with suppress(

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from cluster import keys
 from cluster.offers.common import label_of, put_if, together
@@ -12,9 +12,7 @@ from cluster.records.services import SCALED, ServiceEvent, service_events
 from cluster.records.transitions import ROLLOUT, SERVICE, IllegalTransition, check
 from journal.offers import Delete, Offer, Put, prefix_range
 from journal.types import Revision
-
-if TYPE_CHECKING:
-    from cluster.state import ServiceView, TaskView
+lazy from cluster.state import ServiceView, TaskView
 
 
 class Placing(NamedTuple):

@@ -2,7 +2,8 @@
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING
+
+lazy from prometheus_client import Metric
 
 from cluster.alarms import built_in
 from cluster.batch.jobs import all_jobs
@@ -14,9 +15,6 @@ from cluster.state import ClusterState, InstanceView, Phase, ServiceView
 from cluster.status.health import State, instance_health, service_health
 from cluster.status.workloads import IMPAIRED
 from journal.program.metric_families import gauge, gauge_by, gauge_table
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
 
 BY_STATE = ("cluster", "state")
 BY_TEAM = ("cluster", "team")

@@ -15,6 +15,7 @@ from journal.fleet import Fleet
 from journal.security.credentials import Credentials
 from journal.security.lifetime import RENEWED_AT
 from journal.util.backoff import doubled_s
+lazy from journal.rpc.client.identity import refresh
 
 POLL_S_MAX = 60.0
 POLLS_PER_LIFETIME = 40
@@ -102,8 +103,6 @@ class CertificateRenewer:
 
     def _poll(self, endpoints: list[str], is_due: bool) -> bool:
         """Poll a node for changes; return whether the certificate was renewed. Raises ``JournalError``."""
-        # Imported lazily: a process without an identity does not need it.
-        from journal.rpc.client.identity import refresh
 
         self._rng.shuffle(endpoints)
         return refresh(self._thread_credentials, endpoints, is_due=is_due)

@@ -14,7 +14,9 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypedDict
+from typing import TypedDict
+lazy import random
+lazy from pathlib import Path
 
 import trio
 
@@ -22,14 +24,9 @@ from journal.client.journal import Journal, connect
 from journal.client.turns import Turns
 from journal.connection import Connector, NotSent
 from journal.util.endpoints import parse_endpoints
-
-if TYPE_CHECKING:
-    import random
-    from pathlib import Path
-
-    from journal.client.config import ClientConfig
-    from journal.security.credentials import Credentials
-
+lazy from journal.client.config import ClientConfig
+lazy from journal.rpc.client.connector import new_connector
+lazy from journal.security.credentials import Credentials
 
 CLOSE_TIMEOUT_S = 5.0
 """Maximum wait at interpreter exit for each client that was not closed."""
@@ -41,10 +38,10 @@ class Settings(TypedDict, total=False):
     """The keyword arguments of ``journal.client.connect``."""
 
     cluster: str | None
-    config: ClientConfig | None
+    config: "ClientConfig | None"  # noqa: UP037
     connector: Connector | None
-    rng: random.Random | None
-    identity: str | Path | Credentials | None
+    rng: "random.Random | None"  # noqa: UP037
+    identity: "str | Path | Credentials | None"  # noqa: UP037
     tls: str | None
 
 
@@ -135,8 +132,6 @@ class ClientThread:
                 " thread and real sockets: use threads or asyncio instead (gunicorn: --worker-class gthread)"
             )
         if settings.get("connector") is None:
-            from journal.rpc.client.connector import new_connector
-
             endpoints = parse_endpoints(endpoints)
             terms = settings.get("cluster"), settings.get("identity"), settings.get("tls")
             is_quiet = getattr(settings.get("config"), "is_quiet", False)

@@ -1,12 +1,10 @@
 """Client-side exceptions, in addition to those of ``journal.errors``."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from journal.errors import JournalError
-
-if TYPE_CHECKING:
-    from journal.offers import Rejected, Verdict
+lazy from journal.offers import Rejected, Verdict
 
 
 class OfferId(NamedTuple):

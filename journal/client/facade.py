@@ -10,7 +10,7 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, wraps
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Concatenate, Protocol, cast, overload
+from typing import Any, Concatenate, Protocol, cast, overload
 
 import trio
 
@@ -22,16 +22,14 @@ from journal.client.tails import Tail
 from journal.client.transacting import resolve
 from journal.client.transactions import Transaction
 from journal.types import Revision
-
-if TYPE_CHECKING:
-    from journal.client import OfferUnknown, SnapshotPage
-    from journal.client.replica import Listener, Replica
-    from journal.client.router import Counters
-    from journal.commits import Commit
-    from journal.connection import TailMessage
-    from journal.security.credentials import Credentials
-    from journal.snapshots.serve import SnapshotPart
-    from journal.versions import Record
+lazy from journal.client import OfferUnknown, SnapshotPage
+lazy from journal.client.replica import Listener, Replica
+lazy from journal.client.router import Counters
+lazy from journal.commits import Commit
+lazy from journal.connection import TailMessage
+lazy from journal.security.credentials import Credentials
+lazy from journal.snapshots.serve import SnapshotPart
+lazy from journal.versions import Record
 
 
 def finish[T](coroutine: Coroutine[Any, Any, T]) -> T:

@@ -7,17 +7,14 @@ the block has ended. Its writes are then rejected, as a paused holder's are.
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
 
 from journal.client.errors import LeaseLost, OffersUnresolved
 from journal.connection import LINEARIZABLE
 from journal.errors import JournalError, Unavailable
 from journal.offers import Offer, Reason, Rejected, Verdict
-
-if TYPE_CHECKING:
-    from journal.client.reads import Reads
-    from journal.client.submitter import Submitter
-    from journal.versions import Record
+lazy from journal.client.reads import Reads
+lazy from journal.client.submitter import Submitter
+lazy from journal.versions import Record
 
 
 def is_held(record: Record | None, lease: int, token: int) -> bool:

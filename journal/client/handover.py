@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import outcome
 import trio
@@ -23,9 +23,6 @@ from journal.client.pending import Waiter
 from journal.connection import GetReply, NotSent
 from journal.errors import JournalError
 from journal.offers import Offer, Verdict
-
-if TYPE_CHECKING:
-    pass
 
 
 class Enclosing(Protocol):

@@ -17,7 +17,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import Any, Literal, overload
+lazy from pathlib import Path
 
 import trio
 
@@ -55,18 +56,15 @@ from journal.offers import INT64_MAX, Delete, LeaseRevoke, Offer, Put, Rejected,
 from journal.paxos.changes import MemberChange
 from journal.types import NodeId, Revision
 from journal.util.endpoints import parse_endpoints, split
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from journal.client.replica import Replica
-    from journal.client.snapshots import SnapshotReader
-    from journal.model.heartbeats import Heartbeat
-    from journal.security.credentials import Credentials
-    from journal.snapshots.serve import SnapshotPart
-    from journal.status import Activity, NodeMember, NodeStatus
-    from journal.versions import Record
-
+lazy from journal.client.cert_renewal import CertificateRenewer
+lazy from journal.client.replica import Replica
+lazy from journal.client.snapshots import SnapshotReader
+lazy from journal.model.heartbeats import Heartbeat
+lazy from journal.rpc.client.connector import new_connector
+lazy from journal.security.credentials import Credentials
+lazy from journal.snapshots.serve import SnapshotPart
+lazy from journal.status import Activity, NodeMember, NodeStatus
+lazy from journal.versions import Record
 
 CLOSE_TIMEOUT_S = 2.0
 
@@ -424,7 +422,6 @@ class Journal:
     ) -> AsyncIterator[Replica]:
         """Maintain a local copy of the keys under ``prefixes`` and the individual ``keys`` (by default, of
         all keys). The copy is fully loaded when the block is entered; ``timeout_s`` limits that."""
-        from journal.client.replica import Replica
 
         async with self.tail(None, prefixes, keys=keys, snapshot=True) as tail:
             replica = Replica(tail)
@@ -605,7 +602,6 @@ class Journal:
         return self._snapshot(timeout_s).parts()
 
     def _snapshot(self, timeout_s: Timeout) -> SnapshotReader:
-        from journal.client.snapshots import SnapshotReader
 
         return SnapshotReader(self._router, self._timeout(timeout_s))
 
@@ -657,8 +653,6 @@ class connect(AbstractAsyncContextManager[Journal]):
         config = config or ClientConfig()
         config.validate()
         if connector is None:
-            from journal.rpc.client.connector import new_connector
-
             endpoints = parse_endpoints(endpoints)
             connector = new_connector(cluster, identity, tls, is_quiet=config.is_quiet)
         elif isinstance(endpoints, str):
@@ -682,8 +676,6 @@ class connect(AbstractAsyncContextManager[Journal]):
             await self._nursery.start(journal._submitter.run)
             self._nursery.start_soon(follow_members, self._router)
             if self._router.config.renews_identity and journal.credentials is not None:
-                from journal.client.cert_renewal import CertificateRenewer
-
                 self._nursery.start_soon(
                     CertificateRenewer(journal.credentials, lambda: journal.endpoints).run
                 )

@@ -11,7 +11,6 @@ a slot that is chosen by now.
 import math
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -28,10 +27,7 @@ from journal.errors import (
     Unfinished,
 )
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote
-
-if TYPE_CHECKING:
-    from journal.status import NodeMember, NodeStatus
-
+lazy from journal.status import NodeMember, NodeStatus
 
 FIRST_POLL_S = 1.0
 """Delay before a client first polls the member list, so that short-lived ones (the CLI) never do."""

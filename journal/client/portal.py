@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -25,9 +25,7 @@ from journal.client.turns import Signal
 from journal.connection import Consistency, GetReply, NotSent
 from journal.errors import InvalidRequest
 from journal.offers import Offer
-
-if TYPE_CHECKING:
-    from journal.types import Revision
+lazy from journal.types import Revision
 
 
 class Portal(ABC):

@@ -10,16 +10,13 @@ Behind a load balancer, renewals and tails may reach different nodes, so tails w
 """
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import trio
 
 from journal.client.router import FAILOVER_ERRORS, AttemptTimeout, Router
 from journal.connection import LINEARIZABLE, CanRenew
 from journal.errors import JournalError, NotLeader, Overloaded, WrongCluster
-
-if TYPE_CHECKING:
-    from journal.status import NodeStatus
+lazy from journal.status import NodeStatus
 
 PROGRESS_S = 120.0
 """Interval between progress messages on an idle tail, which keep its position from being compacted."""

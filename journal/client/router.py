@@ -28,7 +28,7 @@ import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import trio
 
@@ -62,9 +62,7 @@ from journal.paxos import timeouts
 from journal.types import Revision, Slot
 from journal.util.backoff import Backoff
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from journal.security.credentials import Credentials
+lazy from journal.security.credentials import Credentials
 
 log = logging.getLogger("journal.client")
 

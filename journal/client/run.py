@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+lazy from journal.rpc.bridge import run_guest
+
 
 def run[T](async_main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     """Run ``async_main`` like ``trio.run``, with gRPC in the same thread; return or raise what it does.
@@ -11,6 +13,5 @@ def run[T](async_main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     second thread, and each call passes from one to the other and back. Here trio is the guest of that loop
     (``trio.lowlevel.start_guest_run``). Ctrl-C cancels ``async_main`` and raises KeyboardInterrupt.
     """
-    from journal.rpc.bridge import run_guest
 
     return run_guest(async_main, *arguments)

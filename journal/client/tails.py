@@ -21,7 +21,7 @@ import math
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import trio
 
@@ -44,10 +44,8 @@ from journal.errors import (
 from journal.paxos import timeouts
 from journal.types import Revision
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from journal.commits import Commit
-    from journal.versions import Record
+lazy from journal.commits import Commit
+lazy from journal.versions import Record
 
 log = logging.getLogger("journal.client")
 
@@ -64,7 +62,7 @@ class SnapshotPage:
     """
 
     revision: Revision
-    items: Sequence[tuple[bytes, Record]]
+    items: "Sequence[tuple[bytes, Record]]"  # noqa: UP037
     first: bool
     last: bool
 

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Hashable, Set
 from functools import partial
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -22,11 +22,9 @@ from journal.errors import InvalidRequest, JournalError, OfferInvalid, RevisionC
 from journal.offers import Expired, Offer, Reason, Rejected, Verdict
 from journal.types import Revision
 from journal.util.backoff import doubled_s
-
-if TYPE_CHECKING:
-    from journal.client.caller import Caller
-    from journal.client.replica import Replica
-    from journal.client.router import Router
+lazy from journal.client.caller import Caller
+lazy from journal.client.replica import Replica
+lazy from journal.client.router import Router
 
 STALL_S = 1.0
 """A transaction stops waiting for its turn once its line has not moved for this long, plus twice the time

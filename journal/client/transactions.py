@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from journal.client.errors import OfferRejected
 from journal.client.expiry import check_ttl
@@ -32,12 +32,9 @@ from journal.offers import (
     SetRemove,
 )
 from journal.types import Revision
-
-if TYPE_CHECKING:
-    from journal.client.caller import Caller
-    from journal.client.replica import Replica
-    from journal.versions import Record
-
+lazy from journal.client.caller import Caller
+lazy from journal.client.replica import Replica
+lazy from journal.versions import Record
 
 RETRIED = frozenset({Reason.READ, Reason.RANGE, Reason.COMPACTED, Reason.FUTURE})
 """Rejection reasons that mean stale reads, so that a rerun may commit. Other reasons, such as a value out of

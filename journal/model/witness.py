@@ -25,6 +25,7 @@ doing anything, an offer with an unknown outcome is never decided by two cluster
 import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
+lazy from datetime import UTC, datetime
 
 from journal.errors import InvalidRequest, WrongCluster
 from journal.types import NodeId
@@ -98,7 +99,6 @@ def mark_of(history: str) -> str:
 def describe_mark(mark: str) -> str:
     if not mark:
         return "the original history"
-    from datetime import UTC, datetime  # every command imports this module
 
     restored_at = datetime.fromtimestamp(marked_at(mark), UTC)
     return f"the history restored at {restored_at:%F %T} UTC ({mark.partition('.')[2]})"

@@ -6,10 +6,9 @@ backoff covers anything slower. None of this affects safety.
 """
 
 from math import inf
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-if TYPE_CHECKING:  # clients import the constants, and should not have to load the messages
-    from journal.paxos.config import PaxosConfig
+lazy from journal.paxos.config import PaxosConfig
 
 THIN_LINK_BYTES_PER_S: Final = 1_000_000
 """The throughput of a 10 Mbit/s link, the slowest supported."""

@@ -8,7 +8,6 @@ heartbeat.
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -16,9 +15,7 @@ from structlog.typing import FilteringBoundLogger
 from journal.errors import JournalError
 from journal.model.clocks import agree, choose, majority_time, skew_text
 from journal.model.heartbeats import TTL_S, UNSAFE_TTL_S, Heartbeat
-
-if TYPE_CHECKING:
-    from journal.client import Journal
+lazy from journal.client import Journal
 
 TICK_S = 0.5
 INTERVAL_S = 2.0

@@ -6,7 +6,6 @@ a new key, so no snapshot has a value or a certificate whose key it lacks.
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -23,9 +22,7 @@ from journal.security.registrar import Registrar, fingerprint_of
 from journal.security.vault import Vault
 from journal.util.files import exists
 from journal.versions import Record
-
-if TYPE_CHECKING:
-    from journal.node import Node
+lazy from journal.node import Node
 
 POLL_S = 1.0
 LEADER_POLL_S = 0.1

@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -27,9 +26,7 @@ from journal.security.registrar import Registrar
 from journal.snapshots.origin import Origin
 from journal.util.files import exists
 from journal.versions import Record
-
-if TYPE_CHECKING:
-    from journal.node import Node
+lazy from journal.node import Node
 
 POLL_S = 1.0
 LEADER_POLL_S = 0.1

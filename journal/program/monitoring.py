@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from importlib import metadata
-from typing import TYPE_CHECKING
 
 import trio
 from structlog.typing import FilteringBoundLogger
+lazy from prometheus_client import Metric
 
 from journal.client.reachability import ReachabilityMonitor
 from journal.errors import JournalError
@@ -27,13 +27,11 @@ from journal.model.heartbeats import LATEST_LEVEL, Heartbeat, abridged
 from journal.program.clock import Clock
 from journal.program.process import free_cycles
 from journal.security.records import is_revoked, revoked_key
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
-
-    from journal.client import Journal
-    from journal.security.credentials import Credentials, Tls
-    from journal.security.policy import Caller
+lazy from journal.client import Journal
+lazy from journal.client.cert_renewal import CertificateRenewer
+lazy from journal.program.metric_families import counter, gauge, gauge_by, gauge_table, page
+lazy from journal.security.credentials import Credentials, Tls
+lazy from journal.security.policy import Caller
 
 LISTEN_AGAIN_S = 5.0
 """Retry interval for a port that is in use."""
@@ -94,8 +92,6 @@ class Monitoring:
             )
             nursery.start_soon(free_cycles)
             if own is not None:
-                from journal.client.cert_renewal import CertificateRenewer  # slow to import
-
                 renewer = CertificateRenewer(own, lambda: journal.endpoints, self._log, fleet=journal.fleet)
                 nursery.start_soon(renewer.run)
 
@@ -104,7 +100,6 @@ class Monitoring:
 
         ``door`` holds the listener's TLS settings. ``tls``, the process's mode, decides who gets the metrics.
         """
-        from journal.program.metric_families import page  # slow to import; needed only with an HTTP port
 
         pages = {"/metrics": page(self.collect), "/livez": self._livez, "/readyz": self._readyz}
         is_logged = False
@@ -158,7 +153,6 @@ class Monitoring:
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics that all processes have, and then this one's own."""
-        from journal.program.metric_families import counter, gauge, gauge_by, gauge_table
 
         now = trio.current_time()
         yield gauge_table(

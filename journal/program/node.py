@@ -86,6 +86,7 @@ from journal.storage.sizing import manifest_bytes_max, scaled_limits
 from journal.types import NodeId
 from journal.util.open_files import raise_limit
 from journal.util.transports import chosen_transport
+lazy from journal.program.node_metrics import handler_of
 
 EXIT_STOPPED = 0
 EXIT_REFUSED = 1
@@ -480,8 +481,6 @@ async def _open_monitoring(
     node: Node, listen: str, access: Access | None, log: FilteringBoundLogger, *, is_shared: bool
 ) -> Callable[[], Awaitable[None]]:
     """Open the HTTP monitoring listener; return the task that serves it. Raises ``ListenFailed``."""
-    # Imported here so that a node without an HTTP port starts faster.
-    from journal.program.node_metrics import handler_of
 
     try:
         sockets = await listeners(listen)

@@ -8,7 +8,6 @@ compares that table with what is served.
 import time
 from collections.abc import Iterator
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
 from prometheus_client.core import GaugeMetricFamily, HistogramMetricFamily, Metric
 
@@ -30,9 +29,7 @@ from journal.security.credentials import Tls
 from journal.security.policy import Caller
 from journal.security.records import is_revoked
 from journal.status import ALARMS, WRITE_STUCK_S, NodeStatus
-
-if TYPE_CHECKING:
-    from journal.node import Node
+lazy from journal.node import Node
 
 _VERSION = version()
 """Read at startup, since an upgrade may replace the package under a running node."""

@@ -3,7 +3,6 @@
 import time
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from structlog.typing import FilteringBoundLogger
 
@@ -18,9 +17,7 @@ from journal.security.records import AUTHORITIES
 from journal.security.registrar import Registrar, hosts_in
 from journal.types import NodeId
 from journal.util.files import exists
-
-if TYPE_CHECKING:
-    from journal.node import Node
+lazy from journal.node import Node
 
 IDENTITY = "identity"
 """Default certificate directory, inside a process's data directory."""

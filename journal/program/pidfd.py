@@ -7,6 +7,7 @@ import fcntl
 import os
 import signal
 import sys
+lazy import ctypes
 
 _SEND_SIGNAL, _OPEN = 424, 434
 """System call numbers: the same on every architecture but Alpha and MIPS."""
@@ -43,7 +44,6 @@ def exit_status(pidfd: int) -> int | None:
 
 
 def _call(*arguments: int) -> int:
-    import ctypes  # slow to import, and most builds do not need it
 
     result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, arguments))
     if result < 0:

@@ -1,7 +1,6 @@
 """Records the snapshots that readers have fetched to other machines, since a reader cannot write."""
 
 import time
-from typing import TYPE_CHECKING
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -10,9 +9,8 @@ from journal.client import connect
 from journal.errors import JournalError
 from journal.model.backup_copies import Copy, copy_offer
 from journal.security.access import Access, terms
-
-if TYPE_CHECKING:
-    from journal.rpc.server.edge import Edge
+lazy from journal.program.places import is_elsewhere, server_addresses
+lazy from journal.rpc.server.edge import Edge
 
 POLL_S = 2.0
 
@@ -22,8 +20,6 @@ async def record_reader_backups(edge: Edge, access: Access, log: FilteringBoundL
     while True:
         await trio.sleep(POLL_S)
         while edge.snapshot_readers:
-            from journal.program.places import is_elsewhere, server_addresses  # psutil is slow to import
-
             host, members = edge.snapshot_readers.pop(), edge.node.newest_members
             endpoints = [member.endpoint for member in members]
             if is_elsewhere(host, await trio.to_thread.run_sync(server_addresses, endpoints)):

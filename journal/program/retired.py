@@ -7,7 +7,6 @@ the time used is one that a majority of the voters has reached.
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -18,9 +17,7 @@ from journal.offers import Delete, Offer, prefix_range
 from journal.security.access import Access, terms
 from journal.security.records import BINDINGS, ISSUED, PERMANENT_SERIAL, REVOKED, read_issued, revoked_below
 from journal.versions import Record
-
-if TYPE_CHECKING:
-    from journal.node import Node
+lazy from journal.node import Node
 
 SWEEP_S = 3_600.0
 MARGIN_S = 86_400

@@ -3,7 +3,6 @@
 import inspect
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from journal.client import Journal, OfferRejected
 from journal.client.fences import unfenced
@@ -23,9 +22,7 @@ from journal.recipes.waiting_lines import (
     lost,
     wait_limit,
 )
-
-if TYPE_CHECKING:
-    from journal.versions import Record
+lazy from journal.versions import Record
 
 
 def exists(record: Record | None) -> bool:

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, overload
+from typing import Any, Protocol, overload
 
 import trio
 
@@ -26,10 +26,8 @@ from journal.recipes.barriers import wait_for
 from journal.recipes.cursors import CURSOR, WAKE
 from journal.recipes.decorators import call, check_client, transaction_of
 from journal.recipes.waiting_lines import wait_limit
-
-if TYPE_CHECKING:
-    from journal.aio import AsyncJournal
-    from journal.sync import SyncJournal, SyncTransaction
+lazy from journal.aio import AsyncJournal
+lazy from journal.sync import SyncJournal, SyncTransaction
 
 log = logging.getLogger("journal.client")
 

@@ -6,14 +6,12 @@ A recipe is written once, for the trio client. With the other two, it runs in th
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, Protocol, cast, overload
+from typing import Any, Concatenate, Protocol, cast, overload
 
 from journal.client import Journal, Transaction
 from journal.client.facade import Facade
-
-if TYPE_CHECKING:
-    from journal.aio import AsyncJournal
-    from journal.sync import SyncJournal
+lazy from journal.aio import AsyncJournal
+lazy from journal.sync import SyncJournal
 
 
 class Call[**P, T](Protocol):

@@ -1,7 +1,6 @@
 """Locks, leader election and semaphores."""
 
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING
 
 from journal.client import Journal, Lease, OfferRejected
 from journal.client.transactions import RETRIED
@@ -25,9 +24,7 @@ from journal.recipes.waiting_lines import (
     wait_limit,
     wait_until_first,
 )
-
-if TYPE_CHECKING:
-    from journal.versions import Record
+lazy from journal.versions import Record
 
 TTL_S = 10.0
 """Default lease TTL: how long a dead or partitioned holder blocks the others."""

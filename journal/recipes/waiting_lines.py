@@ -17,7 +17,6 @@ from contextvars import ContextVar
 from enum import Enum
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -28,9 +27,7 @@ from journal.errors import JournalError, RevisionCompacted
 from journal.offers import Delete, Mutation, Offer, Put, Reason, prefix_range
 from journal.types import Revision
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from journal.versions import Record
+lazy from journal.versions import Record
 
 PAGE_KEYS = 1_000
 WATCH_AGAIN_S = 1.0

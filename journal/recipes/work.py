@@ -4,7 +4,7 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Coroutine, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import field
-from typing import TYPE_CHECKING, Any, overload
+from typing import Any, overload
 
 import msgpack
 import trio
@@ -32,11 +32,9 @@ from journal.recipes.waiting_lines import (
 )
 from journal.types import Revision
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from journal.aio import AsyncJournal
-    from journal.sync import SyncJournal, SyncTransaction
-    from journal.versions import Record
+lazy from journal.aio import AsyncJournal
+lazy from journal.sync import SyncJournal, SyncTransaction
+lazy from journal.versions import Record
 
 EMPTY = b"\x80"  # an empty msgpack map
 FIRST_PAGE_ITEMS, PAGE_ITEMS_MAX = 4, 500

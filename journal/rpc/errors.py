@@ -9,9 +9,10 @@ exception that the node raised, with the same fields.
 import re
 from collections.abc import Callable, Iterable
 from enum import IntEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
+lazy import grpc
 
 from journal.connection import NotSent, NotTrusted
 from journal.errors import (
@@ -37,11 +38,7 @@ from journal.errors import (
 from journal.rpc.methods import MD_ERROR, MD_LEADER, MD_LEADER_ENDPOINT, MD_RETRY_AFTER
 from journal.rpc.pb import journal_pb2 as pb
 from journal.types import NodeId, Revision
-
-if TYPE_CHECKING:
-    import grpc
-
-    from journal.rpc.http2.client import Failure
+lazy from journal.rpc.http2.client import Failure
 
 
 class Status(IntEnum):
@@ -180,7 +177,6 @@ _BY_CODE = {row.code: row for row in TABLE}
 
 def status_of(error: JournalError) -> grpc.StatusCode:
     """Return the gRPC status of a call that fails with ``error``."""
-    import grpc
 
     return grpc.StatusCode[_row_of(error).status.name]
 

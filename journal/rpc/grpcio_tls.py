@@ -10,6 +10,7 @@ from typing import Any
 
 import grpc
 from grpc._cython import cygrpc  # type: ignore[attr-defined]
+lazy from cryptography import x509
 
 from journal.connection import NotTrusted
 from journal.rpc.channels import channel_options, tolerate_slow_links
@@ -54,7 +55,6 @@ def server_credentials(current_files: Callable[[], PemFiles]) -> grpc.ServerCred
 
 def read_certificate(pem: bytes, address: str) -> tuple[Caller, float]:
     """Return the owner of a certificate that grpcio has verified, and the Unix time at which it expires."""
-    from cryptography import x509  # slow to import, and only nodes get here
 
     certificate = x509.load_pem_x509_certificate(pem)
     names = [

@@ -8,13 +8,11 @@ that arrive before that are valid, since all releases run the same Paxos.
 Nothing is stored, so a node is accepted again once it is upgraded.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from journal.connection import NotSent
 from journal.errors import WrongCluster
-
-if TYPE_CHECKING:
-    from journal.rpc.pb import journal_pb2, paxos_pb2
+lazy from journal.rpc.pb import journal_pb2, paxos_pb2
 
 _SET_SINCE_1_1: Final = {"prepare": "paged", "heartbeat": "knows_apps", "heartbeat_reply": "knows_rewrites"}
 """For some kinds of peer message, a field that release 1.1.0 and later always set, and no earlier one."""

@@ -1,14 +1,12 @@
 """A client's choice between plaintext and TLS. Without an identity, no TLS module is imported."""
 
 import os
-from typing import TYPE_CHECKING, NamedTuple, TypedDict
+from typing import NamedTuple, TypedDict
+lazy from ipaddress import ip_address
+lazy from pathlib import Path
 
 from journal.errors import InvalidRequest
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from journal.security.credentials import Credentials, Tls
+lazy from journal.security.credentials import Credentials, Tls
 
 IDENTITY_VARIABLE = "SYNOD_IDENTITY"
 TLS_VARIABLE = "SYNOD_TLS"
@@ -19,14 +17,12 @@ TLS_CHOICES = ("off", "allow", "local", "require")
 class Access(NamedTuple):
     """An identity's credentials, and the policy for falling back to plaintext."""
 
-    credentials: Credentials
-    tls: Tls
+    credentials: "Credentials"  # noqa: UP037
+    tls: "Tls"  # noqa: UP037
 
     def allows_plaintext_with(self, address: str) -> bool:
         """Return whether plaintext is allowed with a peer at this IP address that does not use TLS."""
         if self.tls == "local":
-            from ipaddress import ip_address
-
             ip = ip_address(address.partition("%")[0] or "::")
             return (getattr(ip, "ipv4_mapped", None) or ip).is_loopback
         return self.tls == "allow"
@@ -35,7 +31,7 @@ class Access(NamedTuple):
 class ConnectArguments(TypedDict):
     """The security keyword arguments of ``journal.client.connect``."""
 
-    identity: Credentials | None
+    identity: "Credentials | None"  # noqa: UP037
     tls: str
 
 
@@ -63,7 +59,6 @@ def find_access(identity: str | Path | Credentials | None = None, tls: str | Non
         raise InvalidRequest(
             "tls", f"{tls!r} needs an identity: give its directory, or set {IDENTITY_VARIABLE}"
         )
-    from journal.security.credentials import Credentials, Tls
 
     credentials = identity if isinstance(identity, Credentials) else Credentials(identity)
     return Access(credentials, Tls(tls))

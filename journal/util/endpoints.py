@@ -8,6 +8,7 @@ immediately, because a malformed address would otherwise be retried until the ti
 import re
 from collections.abc import Iterable
 from typing import Any
+lazy import ipaddress
 
 from journal.errors import InvalidRequest
 
@@ -76,8 +77,6 @@ def _parts(text: str, port_min: int) -> tuple[str, str] | None:
     if match is None or not port_min <= int(match[2]) <= PORT_MAX:
         return None
     if match[1].startswith("["):
-        import ipaddress  # seldom needed, and every command imports this module
-
         try:
             ipaddress.IPv6Address(match[1][1:-1])
         except ValueError:

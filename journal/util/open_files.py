@@ -9,11 +9,8 @@ import resource
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from structlog.typing import FilteringBoundLogger
-
+lazy from structlog.typing import FilteringBoundLogger
 
 OPEN_FILES_WANTED = 65_536
 """The soft limit of open files is raised to this, enough for every listener's default connection limit."""

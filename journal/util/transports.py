@@ -5,6 +5,8 @@ crashes. So such a child uses the built-in HTTP/2.
 """
 
 import os
+lazy import gc
+lazy from importlib.util import find_spec
 
 from journal.errors import InvalidRequest
 
@@ -37,9 +39,6 @@ def calls_use_grpcio(tls: str) -> bool:
     if tls == "allow":
         raise InvalidRequest("tls", "'allow' needs --transport builtin: grpcio has no fallback to plaintext")
     if _grpcio_pid is None:
-        import gc
-        from importlib.util import find_spec
-
         if find_spec("grpc") is None:
             raise InvalidRequest(TRANSPORT_VARIABLE, "grpcio is not installed: install synod-client[grpcio]")
         # Otherwise grpcio restarts its threads in a child, where they crash on the parent's connections.

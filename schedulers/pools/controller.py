@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.pools import pool_names
+lazy from schedulers.pools.decide import decide
 
 _OWN = (Kind.CLUSTER, Kind.POOL, Kind.POOL_STATUS, Kind.MACHINE, Kind.PROVIDER)
 _MACHINES = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE, Kind.AWAY, Kind.VOLUME, Kind.INVENTORY)
@@ -27,6 +28,5 @@ class PoolController(Controller):
         return [(changed.cluster,)] if pool_names(context.state, changed.cluster) else []
 
     def reconcile(self, context: Context, key: Key) -> Result:
-        from schedulers.pools.decide import decide  # only a scheduler with pools pays for it
 
         return decide(context.state, key[0], context.now, context.rng, context.history)

@@ -1,16 +1,13 @@
 """Controller of ``synod scheduler --provider``. It imports its I/O shell only once it has a pool to serve."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from cluster.controller import Context, Key, Result
 from cluster.controller.runner import Runner
 from cluster.controller.runtime import Calling, Surroundings
 from cluster.keys import Kind
 from schedulers.pools.provider_plan import PROVIDER_CALLS_MAX, Timing, served_pools
-
-if TYPE_CHECKING:
-    from schedulers.pools.provider_shell import ProviderShell
+lazy from schedulers.pools.provider_shell import ProviderShell
 
 
 class ProviderController(Calling):
@@ -39,7 +36,6 @@ class ProviderController(Calling):
 
     async def shell(self, surroundings: Surroundings) -> None:
         await self.runner.needed.wait()
-        from schedulers.pools.provider_shell import ProviderShell
 
         self._shell = ProviderShell(self.commands, self.timing, surroundings, self.runner)
         await self._shell.run()

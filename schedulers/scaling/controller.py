@@ -8,7 +8,6 @@ from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
 
 from cluster import keys, offers
 from cluster.alarms import alarms
@@ -31,10 +30,8 @@ from schedulers.scaling.timetable import next_at
 from schedulers.scaling.tracking import GAP_S
 from schedulers.schedule.zones import zone_of
 from schedulers.service.events import shortened
-
-if TYPE_CHECKING:
-    from cluster.measure.reader import Reader
-    from schedulers.scaling.observe import Observer
+lazy from cluster.measure.reader import Reader
+lazy from schedulers.scaling.observe import Observer, open_observer
 
 READS_AT_ONCE = 32
 TEAM_READS_AT_ONCE = 8
@@ -104,7 +101,6 @@ class ScalingController(Calling):
 
     async def shell(self, surroundings: Surroundings) -> None:
         await self.runner.needed.wait()
-        from schedulers.scaling.observe import open_observer  # not loaded while nothing scales
 
         def on_message(queue: str) -> None:
             self.runner.hurry(*self._consumers.pop(queue, ()))

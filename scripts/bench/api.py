@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -40,9 +40,7 @@ from scripts.bench.results import Result, percentiles
 from synod.local import LocalCluster
 from synod.local.api import health
 from synod.local.state import free_ports
-
-if TYPE_CHECKING:
-    from scripts.bench.bench import Bench
+lazy from scripts.bench.bench import Bench
 
 CLUSTER = moto.CLUSTER
 TARGET = "AmazonEC2ContainerServiceV20141113."

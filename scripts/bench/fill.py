@@ -5,7 +5,7 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -14,9 +14,7 @@ from journal.offers import Offer, Put, pack_batch, pack_offer
 from journal.rpc.client.connector import new_connector
 from scripts.bench import etcd, tls
 from scripts.bench.loads import leader_connection, new_client
-
-if TYPE_CHECKING:
-    from scripts.bench.bench import Bench
+lazy from scripts.bench.bench import Bench
 
 MESSAGE_OFFERS = 100
 WORKERS = 64

@@ -11,7 +11,6 @@ next 48 MiB are put (``Limits.late_bytes``). So the last revisions of a history 
 import random
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -19,9 +18,7 @@ from scripts.bench import fill
 from scripts.bench.loads import Level, measure
 from scripts.bench.nodes import check_nodes, settled
 from scripts.bench.results import Result
-
-if TYPE_CHECKING:
-    from scripts.bench.bench import Bench
+lazy from scripts.bench.bench import Bench
 
 FIRST_KEYS = 10_000
 KEYS = (100_000, 1_000_000)

@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -28,9 +27,7 @@ from scripts.bench.scheduler import WARM_UP_S, Mode, prefixes_of
 from scripts.bench.tenants import CLUSTER
 from synod.local.dialects import wait_dialects
 from synod.local.state import HOST, free_ports
-
-if TYPE_CHECKING:
-    from scripts.bench.bench import Bench
+lazy from scripts.bench.bench import Bench
 
 GOAL = 0.8
 PLAIN = WORK[1]

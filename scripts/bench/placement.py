@@ -14,7 +14,7 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -35,9 +35,7 @@ from journal.types import Revision
 from scripts.bench.loads import Cores
 from scripts.bench.results import Result, percentiles
 from scripts.bench.scheduler import WARM_UP_S, Mode, Tally, prefixes_of
-
-if TYPE_CHECKING:
-    from scripts.bench.bench import Bench
+lazy from scripts.bench.bench import Bench
 
 SCHEDULERS = 4
 INSTANCES = 5_000

@@ -7,7 +7,6 @@ started again, round after round. It serves when a linearizable read that is sen
 import time
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -17,9 +16,7 @@ from journal.rpc.client.connector import new_connector
 from scripts.bench.fill import fill, fill_etcd
 from scripts.bench.nodes import check_nodes
 from scripts.bench.results import Result
-
-if TYPE_CHECKING:
-    from scripts.bench.bench import Bench
+lazy from scripts.bench.bench import Bench
 
 REVISIONS = 1_000_000
 REVISIONS_SHORT = 200_000

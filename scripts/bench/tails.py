@@ -14,7 +14,7 @@ something for one of 100 tails a hundred times a second, which shows how soon it
 """
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import psutil
 import trio
@@ -25,9 +25,7 @@ from scripts.bench.loads import Cores, Level, leader_connection
 from scripts.bench.nodes import check_nodes, settled
 from scripts.bench.results import Result, percentiles
 from scripts.bench.streams import Child, Readers, Writer, child
-
-if TYPE_CHECKING:
-    from scripts.bench.bench import Bench
+lazy from scripts.bench.bench import Bench
 
 TAILS = 100
 OFFERS_PER_S = 5_000

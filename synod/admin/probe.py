@@ -3,7 +3,13 @@
 import threading
 from collections.abc import Awaitable, Callable, Sequence
 
+lazy import outcome
+lazy import trio
+
 from journal.security.access import Access, terms
+lazy from cluster.keys import DEFAULT_CLUSTER, alive, parse
+lazy from journal.client import ClientConfig, connect
+lazy from journal.offers import prefix_range
 
 
 def alive_instances(
@@ -13,9 +19,6 @@ def alive_instances(
 
     Raises what ``Journal.scan`` raises.
     """
-    from cluster.keys import DEFAULT_CLUSTER, alive, parse
-    from journal.client import ClientConfig, connect
-    from journal.offers import prefix_range
 
     async def scan() -> set[str]:
         config = ClientConfig(timeout_s=timeout_s)
@@ -29,8 +32,6 @@ def alive_instances(
 def in_thread[T](function: Callable[[], Awaitable[T]]) -> T:
     """Run trio in a thread of its own, so that this may be called from anywhere: a script, a
     notebook, or (blocking it) a trio task."""
-    import outcome
-    import trio
 
     result: list[outcome.Outcome[T]] = []
     thread = threading.Thread(

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from journal.collector import load_calmly
 from synod.cli.lean import import_libraries
+lazy from synod.cli.app import run
 
 
 def move_clock(file: Path) -> None:
@@ -35,7 +36,6 @@ def main() -> int:
     move_clock(Path(sys.argv[1]))
     load_calmly()
     import_libraries(sys.argv[2:])
-    from synod.cli.app import run
 
     return run(sys.argv[2:])
 

@@ -14,6 +14,9 @@ import gc
 import sys
 
 from journal.collector import load_calmly
+lazy from synod.cli.app import SECTIONS, run
+lazy from synod.cli.lean import import_libraries
+lazy from synod.cli.terminal import guard
 
 _OBJECTS_OF_COMMAND = 250_000
 """More than a short command creates, so that it ends before the first collection of cycles."""
@@ -22,9 +25,6 @@ _OBJECTS_OF_COMMAND = 250_000
 def main() -> None:
     """Run the command line and exit. The console script's entry point."""
     load_calmly()
-    from synod.cli.app import SECTIONS, run
-    from synod.cli.lean import import_libraries
-    from synod.cli.terminal import guard
 
     guard()
     if SECTIONS["Workloads"].keys() & sys.argv[1:2]:

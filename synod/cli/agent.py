@@ -29,6 +29,15 @@ from synod.cli.options import (
     sample_option,
 )
 from synod.cli.providers import pool_attributes, pool_options
+lazy from agent.decide.ignored_images import image_setting
+lazy from agent.decide.reserve import ReserveFor
+lazy from agent.docker import Pull
+lazy from agent.docker.images import ImageLimits
+lazy from agent.host.folder import FolderError, read_identity
+lazy from agent.main import run
+lazy from agent.options import AgentOptions, RuntimeKind
+lazy from cluster.containers.runtimes import DOCKER, PROCESS
+lazy from synod.local.finds import find_engine
 
 
 def _off_or_address(text: str) -> str:
@@ -258,13 +267,6 @@ def agent(
         if param.name in ("endpoints", "folder") and given[param.name] is None:
             raise click.MissingParameter(ctx=context, param=param)
 
-    from agent.decide.reserve import ReserveFor
-    from agent.docker import Pull
-    from agent.docker.images import ImageLimits
-    from agent.host.folder import read_identity
-    from agent.main import run
-    from agent.options import AgentOptions, RuntimeKind
-
     given["attributes"] |= pool_attributes(given.pop("pool"), given.pop("machine"))
     folder = given["folder"]
     identity = own_identity(given["identity"], "agent", folder, join_token)
@@ -294,9 +296,6 @@ def agent(
 
 def _default_runtime(given: dict[str, Any]) -> str:
     """Return ``--runtime`` for an agent that was given none. Once it has had Docker, it waits for that."""
-    from agent.decide.ignored_images import image_setting
-    from agent.host.folder import FolderError, read_identity
-    from cluster.containers.runtimes import DOCKER, PROCESS
 
     try:
         known = read_identity(given["folder"])
@@ -313,7 +312,6 @@ def _default_runtime(given: dict[str, Any]) -> str:
 def _answers(socket: Path) -> bool:
     if not os.access(socket, os.W_OK):
         return False
-    from synod.local.finds import find_engine  # slow to import
 
     return not find_engine(socket).problem
 

@@ -1,7 +1,7 @@
 """``synod api``: the program that serves the ECS API."""
 
 from dataclasses import fields
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -11,10 +11,7 @@ from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
 from synod.cli.joining import is_open_by_name, join, join_token_option
 from synod.cli.options import FILE, Duration, InSeconds, Number, examples, option, options, program_options
-
-if TYPE_CHECKING:
-    from api.main import ApiOptions
-
+lazy from api.main import ApiOptions, run
 
 arn_options = options(
     option(
@@ -143,14 +140,12 @@ def api(target: Target, **given: Any) -> int:
     It serves ECS and related services to boto3, aws-cli and other AWS clients. It is stateless: run any
     number, and stop any at any time.
     """
-    from api.main import run
 
     return run(api_options(target, **given))
 
 
 def api_options(target: Target, join_token: str | None, **given: Any) -> ApiOptions:
     """Return the options of an API process, once it has joined. ``given`` includes those of its settings."""
-    from api.main import ApiOptions
 
     settings = ApiSettings(**{it.name: given.pop(it.name) for it in fields(ApiSettings) if it.name in given})
     with validating():

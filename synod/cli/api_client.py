@@ -9,6 +9,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
+lazy from botocore.config import Config
+lazy from botocore.exceptions import BotoCoreError
+lazy from botocore.session import Session
+
 from journal.errors import InvalidRequest
 from journal.util.endpoints import endpoint_of, parse_endpoints
 from journal.util.files import exists, is_dir
@@ -25,6 +29,11 @@ from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.options import cluster_name_option, option, options
 from synod.cli.output import warn
 from synod.cli.profiles import settings_of
+lazy from journal.security.credentials import OWN, TRUSTED, Credentials
+lazy from synod.local.running import identity_folder
+lazy from synod.local.state import NoCluster
+lazy from synod.machine import roster
+lazy from synod.machine.plan import API_PORT, SERVER
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 THROTTLED_ATTEMPTS_MAX = 8
@@ -84,8 +93,6 @@ def chosen_target(given: dict[str, Any]) -> Target | KeyTarget:
 def local_url(folder: Path) -> str | None:
     """Return the URL of the API of the cluster in ``folder``; None: it has none."""
     if here := machine_here(folder):
-        from synod.machine.plan import API_PORT, SERVER
-
         machine = here.read()
         return f"https://{machine.at(API_PORT)}" if SERVER in machine.roles else None
     local = load_local(folder)
@@ -102,8 +109,6 @@ def url_of(target: Target) -> str | None:
 
 def servers_url(target: Target, preferred: str | None = None) -> str | None:
     """Return the URL of the API on a server of `synod machine`, a reachable one if possible."""
-    from synod.machine import roster
-    from synod.machine.plan import API_PORT
 
     def is_reachable(address: str) -> bool:
         with suppress(OSError), socket.create_connection((address, API_PORT), CONNECT_S):
@@ -121,7 +126,6 @@ def servers_url(target: Target, preferred: str | None = None) -> str | None:
 
 def default_url(folder: Path, identity: Path | None, timeout_s: float) -> str | None:
     """Return the URL of the local cluster's API or this machine's; without either, go by SYNOD_ENDPOINTS."""
-    from synod.local.state import NoCluster
 
     named = os.environ.get("SYNOD_ENDPOINTS", "")
     try:
@@ -160,8 +164,6 @@ def api_target(
     The key is the profile's, else the environment's. Without one of Synod's, the API goes by the identity's
     certificate.
     """
-    from journal.security.credentials import OWN, TRUSTED, Credentials
-    from synod.local.running import identity_folder
 
     settings = settings_of(profile)
     if not (url or settings.get("endpoint_url") or identity) and (here := machine_here(folder)):
@@ -188,9 +190,6 @@ def api_client(service: str, target: KeyTarget) -> Iterator[Any]:
 
     botocore is never left to look for keys: it would ask addresses that only AWS has.
     """
-    from botocore.config import Config
-    from botocore.exceptions import BotoCoreError
-    from botocore.session import Session
 
     url, settings, trusted = target.url, target.settings, target.settings.get("ca_bundle")
     options: dict[str, Any] = {"connect_timeout": target.timeout_s, "read_timeout": target.timeout_s}

@@ -7,16 +7,15 @@ import sys
 from collections import UserDict
 from collections.abc import Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from pathlib import Path
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from journal.util.files import is_dir
 from synod import __version__
 from synod.cli import failures
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
 
 SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Workloads": {
@@ -131,7 +130,6 @@ class Sections(click.Group):
                 formatter.write_dl(rows)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        from pathlib import Path
 
         super().format_epilog(ctx, formatter)
         package = Path(__file__).parents[1]
@@ -142,7 +140,6 @@ class Sections(click.Group):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Complete a command's name without importing the commands."""
-        from click.shell_completion import CompletionItem
 
         rows = (row for section in SECTIONS.values() for row in section.items())
         items = [CompletionItem(name, help=about) for name, (_, about) in rows if name.startswith(incomplete)]

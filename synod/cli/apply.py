@@ -40,6 +40,7 @@ from synod.cli.options import (
     timeout_option,
 )
 from synod.cli.output import emit, warn
+lazy from synod.cli.apply_images import with_built_images
 
 DESCRIBED_MAX = 10
 """Services that one call of DescribeServices takes."""
@@ -146,7 +147,6 @@ def apply(
         return compose.runs_as_processes(find_api(), cluster, model)
 
     def build(model: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
-        from synod.cli.apply_images import with_built_images
 
         return with_built_images(model, find_api(), cluster, dry_run=dry_run)
 

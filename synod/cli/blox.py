@@ -9,6 +9,9 @@ from synod.cli.api import api_options, port_options
 from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
 from synod.cli.options import examples, option
+lazy from api.blox.main import serve
+lazy from api.core.settings import ApiSettings
+lazy from api.main import run
 
 
 @click.command(
@@ -38,9 +41,6 @@ def blox(target: Target, state_listen: str, scheduler_listen: str, **given: Any)
     It needs an identity of the role api, and authenticates callers as `synod api` does. It is stateless,
     and `synod scheduler` places the tasks: run any number, and stop any at any time.
     """
-    from api.blox.main import serve
-    from api.core.settings import ApiSettings
-    from api.main import run
 
     with validating():
         ApiSettings(listen=state_listen).validate()

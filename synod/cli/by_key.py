@@ -9,7 +9,7 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 from urllib.parse import quote, urlencode, urlsplit
 
 import click
@@ -36,12 +36,17 @@ from synod.cli.failures import (
     unavailable,
 )
 from synod.cli.reader import check_read
-
-if TYPE_CHECKING:
-    from agent.client.bulk import Remote
-    from agent.client.follow import Selection
-    from agent.images.client import Keeper
-    from agent.sessions.command import Wanted
+lazy from agent.client.bulk import Remote
+lazy from agent.client.follow import Piece, Selection
+lazy from agent.client.sessions import session_on
+lazy from agent.client.terminal import sit_at
+lazy from agent.images.archive import ImageError
+lazy from agent.images.client import Keeper
+lazy from agent.logs.lines import has_gap
+lazy from agent.net.keepalive import notice_loss
+lazy from agent.sessions.command import CannotRun, Command, Wanted
+lazy from journal.security.credentials import load_identity
+lazy from synod.cli.merged_logs import incomplete, print_piece
 
 ENDED_EARLY = "ended the response early: it stopped, or your permissions changed"
 SILENT_S_MAX = 120.0
@@ -146,9 +151,6 @@ def _upgrade_hint(url: str) -> str:
 
 async def run_command(api: KeyTarget, cluster: str, wanted: Wanted) -> int:
     """Run a command with this process's input and output; return its exit code."""
-    from agent.client.sessions import session_on
-    from agent.client.terminal import sit_at
-    from agent.sessions.command import CannotRun, Command
 
     query = {"cluster": cluster, "id": wanted.task, "container": wanted.container or None}
     path, headers = _signed(api, "POST", EXEC_PATH, query, wanted.pack())
@@ -169,7 +171,6 @@ async def run_command(api: KeyTarget, cluster: str, wanted: Wanted) -> int:
 
 async def _connect(api: KeyTarget) -> trio.abc.Stream:
     """Open a connection that is to be upgraded."""
-    from agent.net.keepalive import notice_loss
 
     url, trust = urlsplit(api.url), _trust(api)
     try:
@@ -189,8 +190,6 @@ def image_keepers(api: KeyTarget, cluster: str, family: str) -> list[Keeper]:
 
     Raises ``ImageError`` if the API refuses.
     """
-    from agent.images.archive import ImageError
-    from agent.images.client import Keeper
 
     query, text = {"cluster": cluster, "family": family}, ""
     with _request(api, "GET", IMAGE_PATH, query, b"", api.timeout_s + GRACE_S) as reply:
@@ -209,7 +208,6 @@ def image_keepers(api: KeyTarget, cluster: str, family: str) -> list[Keeper]:
 
 def store_of(api: KeyTarget, cluster: str, instance: str) -> Remote:
     """Return an agent's store, as reached through the API."""
-    from agent.client.bulk import Remote
 
     return Remote(
         instance, partial(_connect, api), partial(_signed, api, "POST", FILES_PATH, {"cluster": cluster})
@@ -218,9 +216,6 @@ def store_of(api: KeyTarget, cluster: str, instance: str) -> Remote:
 
 def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) -> None:
     """Print the lines of the task or service ``name``."""
-    from agent.client.follow import Piece
-    from agent.logs.lines import has_gap
-    from synod.cli.merged_logs import incomplete, print_piece
 
     query = {
         "cluster": cluster,
@@ -271,8 +266,6 @@ def _trust(api: KeyTarget) -> ssl.SSLContext:
         raise CommandFailed(f"the CA bundle {bundle} cannot be read: {error.strerror}") from None
     try:
         if api.certificate:
-            from journal.security.credentials import load_identity
-
             load_identity(context, api.certificate)
     except OSError as error:
         raise CommandFailed(f"the certificate {api.certificate} cannot be read: {error.strerror}") from None

@@ -13,6 +13,8 @@ import click
 
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option
+lazy from synod.testing import reaper
+lazy from synod.testing.cluster import Cluster, plan
 
 NOT_CHECKED = (
     "not checked: what the command read, and whether each write that was acknowledged to it is in the"
@@ -41,7 +43,6 @@ def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
     Starts a temporary cluster, sets SYNOD_ENDPOINTS, and kills, pauses and partitions nodes until COMMAND
     exits. Fails if COMMAND fails or the nodes' histories differ, and then leaves an HTML report.
     """
-    from synod.testing.cluster import Cluster, plan
 
     if shutil.which(command[0]) is None:
         raise misuse(f"COMMAND: {command[0]} is not an executable program")
@@ -81,7 +82,6 @@ def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
 
 def _run(command: tuple[str, ...], endpoints: list[str]) -> int:
     """Return the exit code. Options for another cluster, such as SYNOD_CLUSTER, must not reach it."""
-    from synod.testing import reaper
 
     environment = {name: value for name, value in os.environ.items() if name != "SYNOD_CLUSTER"}
     try:

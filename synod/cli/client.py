@@ -13,6 +13,9 @@ from synod.cli.api_client import KeyTarget
 from synod.cli.common import Target
 from synod.cli.failures import UNAVAILABLE, CommandFailed, code_of
 from synod.cli.output import warn
+lazy from api.commands.session import Session
+lazy from synod.cli.by_key import call_api
+lazy from synod.cli.in_process import with_session
 
 Json = dict[str, Any]
 AnyTarget = Target | KeyTarget
@@ -65,8 +68,6 @@ def _call_once(
     prints: bool,
 ) -> Json:
     if isinstance(target, KeyTarget):
-        from synod.cli.by_key import call_api
-
         try:
             return call_api(
                 target, service, operation, params, receive, forever=waits or prints, prints=prints
@@ -75,8 +76,6 @@ def _call_once(
             if error.code == UNAVAILABLE and waits and not error.hint:
                 error.hint = "If the request reached the cluster, its work goes on."
             raise
-    from api.commands.session import Session
-    from synod.cli.in_process import with_session
 
     def run(session: Session) -> Awaitable[Mapping[str, Any]]:
         return session.call(service, operation, params)

@@ -40,6 +40,7 @@ from synod.local.kinds import KINDS, kind_of
 from synod.local.programs import view_programs, wait_programs
 from synod.local.size import share
 from synod.local.state import NoCluster
+lazy from synod.chaos.live import Violated, run_episodes
 
 NODES = 3
 AGENTS = 2
@@ -419,7 +420,6 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
 
 def _harm(cluster: LocalCluster, seed: int | None) -> None:
     """Harm the cluster until interrupted; fail where it breaks a promise."""
-    from synod.chaos.live import Violated, run_episodes
 
     seed = random.SystemRandom().randrange(10**6) if seed is None else seed
     try:

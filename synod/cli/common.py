@@ -8,9 +8,10 @@ import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import click
+lazy import trio
 
 from journal.security.access import Access, find_access
 from journal.util.files import exists
@@ -26,15 +27,21 @@ from synod.cli.options import (
     timeout_option,
 )
 from synod.cli.output import warn
+lazy from cluster.feed import ClusterFeed
+lazy from cluster.keys import PREFIXES
+lazy from cluster.state import ClusterState
+lazy from journal.client import ClientConfig, Journal, connect
+lazy from journal.errors import JournalError
+lazy from journal.once import Once
+lazy from journal.rpc.client.identity import introduce, refresh
+lazy from journal.security.credentials import UNLISTED, Credentials, CredentialsUnusable
+lazy from journal.security.lifetime import RENEWED_AT
+lazy from synod.admin.profiles import update_bundle
 lazy from synod.cli.profiles import settings_of
-
-if TYPE_CHECKING:
-    from cluster.feed import ClusterFeed
-    from cluster.state import ClusterState
-    from journal.client import Journal
-    from journal.once import Once
-    from synod.local import LocalCluster
-    from synod.machine.folder import MachineFolder
+lazy from synod.cli.reader import while_read
+lazy from synod.local import LocalCluster
+lazy from synod.local.running import find_running, identity_folder
+lazy from synod.machine.folder import MachineError, MachineFolder
 
 _loading_threads: list[int] = []
 """An entry for each ``loading`` that is under way. A thread runs one command at a time."""
@@ -70,7 +77,6 @@ def machine_here(folder: Path) -> MachineFolder | None:
     """Return this machine, if it is part of a cluster and ``folder`` neither is nor names a local one."""
     if folder != LOCAL_FOLDER or os.path.exists(folder):  # noqa: PTH110  (never raises)
         return None
-    from synod.machine.folder import MachineFolder
 
     here = MachineFolder()
     return here if exists(here.file) and here.read().roles else None
@@ -78,7 +84,6 @@ def machine_here(folder: Path) -> MachineFolder | None:
 
 def machine_identity(here: MachineFolder) -> Path:
     """Return the identity of a command that was given none. Raises if this user cannot read it."""
-    from synod.machine.folder import MachineError
 
     machine = here.read()
     if os.geteuid() and not os.access(here.speaker(machine), os.R_OK):
@@ -111,7 +116,6 @@ def find_target(
     endpoints, identity = or_machine(endpoints, folder, identity)
     if endpoints is not None:
         return Target(endpoints, cluster, timeout_s, as_json, None, identity, tls)
-    from synod.local.running import find_running, identity_folder
 
     there = folder.absolute()
     found = find_running(there)
@@ -166,23 +170,16 @@ def _keep_identity(target: Target) -> None:
 
     if target.identity is None or target.tls == "off":
         return
-    from journal.errors import JournalError
-    from journal.security.credentials import UNLISTED, Credentials, CredentialsUnusable
-    from journal.security.lifetime import RENEWED_AT
 
     try:
         own = Credentials(target.identity)
     except CredentialsUnusable:  # the command says so, or is about to join
         return
     if exists(own.folder / UNLISTED):
-        from journal.rpc.client.identity import introduce
-
         with contextlib.suppress(JournalError, OSError):  # the next command tries again
             introduce(own, target.endpoints)
     if not RENEWED_AT[0] < own.life.passed(time.time()) < 1:
         return
-    from journal.rpc.client.identity import refresh
-    from synod.admin.profiles import update_bundle
 
     try:
         refresh(own, target.endpoints, is_due=True)
@@ -194,7 +191,6 @@ def _keep_identity(target: Target) -> None:
 
 def once(target: Target) -> Once:
     """Return a client for a single question or offer: it is there at once."""
-    from journal.once import Once
 
     return Once(
         target.endpoints,
@@ -211,7 +207,6 @@ def print_from[T](target: Target, use: Callable[[Journal], Awaitable[T]]) -> T:
     Each call that it makes has the target's timeout; all of it may take as long as there is something to
     print.
     """
-    from synod.cli.reader import while_read
 
     return with_journal(target, lambda journal: while_read(lambda: use(journal)), forever=True)
 
@@ -222,9 +217,6 @@ def with_journal[T](target: Target, use: Callable[[Journal], Awaitable[T]], *, f
     Each call that it makes has the target's timeout, and all of it a little more than that, unless
     it may go on ``forever``; time spent ``loading`` is not counted. What prints much is for ``print_from``.
     """
-    import trio
-
-    from journal.client import ClientConfig, connect
 
     journal: Journal | None = None
 
@@ -262,7 +254,6 @@ async def wait_idle(seconds: float, transfer_s: Callable[[], float] = float) -> 
     A timeout is for the cluster, not for a slow machine. However long the loop is blocked, it costs one tick.
     Nor is it for a thin link: the sleep grows as ``transfer_s`` does.
     """
-    import trio
 
     while seconds > 0:
         before_s = transfer_s()
@@ -284,10 +275,6 @@ def loading() -> Iterator[None]:
 @contextlib.asynccontextmanager
 async def open_feed(journal: Journal, target: Target) -> AsyncIterator[ClusterFeed]:
     """Open the cluster's state. The target's timeout applies to each page, without its transfer."""
-    import trio
-
-    from cluster.feed import ClusterFeed
-    from cluster.keys import PREFIXES
 
     async with journal.tail(None, PREFIXES, snapshot=True) as tail:
         feed = ClusterFeed(tail, lazy=True)
@@ -337,7 +324,6 @@ def read_text(file: str, bytes_max: int = -1) -> str:
 
 
 def load_local(folder: Path) -> LocalCluster:
-    from synod.local import LocalCluster
 
     return LocalCluster.load(folder)
 

@@ -29,6 +29,7 @@ from synod.cli.apply_report import steps_in
 from synod.cli.client import call
 from synod.cli.common import read_input, shown_path
 from synod.cli.failures import CommandFailed, misuse
+lazy from synod.cli.apply_files import with_files
 
 Builder = Callable[[Mapping[str, Any]], tuple[dict[str, Any], list[str]]]
 """Returns a model with the images that it has built, and notes."""
@@ -113,7 +114,6 @@ def with_sent_files(project: Project, target: KeyTarget, cluster: str, *, dry_ru
     kept = [note for note in project.notes if not note.startswith(lack)]
     if len(kept) == len(project.notes) or not project.directory:
         return project
-    from synod.cli.apply_files import with_files
 
     spec, notes = with_files(project.spec, project.directory, target, cluster, dry_run=dry_run)
     return replace(project, spec=spec, notes=(*kept, *(f"{project.source}: {note}" for note in notes)))

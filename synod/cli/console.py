@@ -6,6 +6,7 @@ import socket
 import time
 from pathlib import Path
 from urllib.parse import urlencode, urlsplit
+lazy import webbrowser
 
 import click
 
@@ -16,6 +17,7 @@ from synod.cli.failures import unavailable
 from synod.cli.options import dir_option, examples, option
 from synod.cli.output import warn
 from synod.cli.profiles import settings_of
+lazy from api.auth.policy.principals import KEY_PREFIX
 
 DAY_S = 24 * 3_600
 
@@ -41,9 +43,6 @@ def console(folder: Path, url: str | None, profile: str | None, prints: bool) ->
 
     It signs in with the access key of the profile or the environment.
     """
-    import webbrowser
-
-    from api.auth.policy.principals import KEY_PREFIX
 
     settings = settings_of(profile)
     address = f"{check_url(url or settings.get('endpoint_url') or _local(folder)).rstrip('/')}/console/"

@@ -3,7 +3,7 @@
 import json
 import sys
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -15,12 +15,12 @@ from synod.cli.lease_ids import lease_json
 from synod.cli.options import LeaseId, examples, key_bytes, option
 from synod.cli.output import Listing, emit, emit_bytes, emit_json, emit_value, table, warn
 from synod.cli.values import pack_map, to_json, to_text
-
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from journal.connection import Consistency
-    from journal.offers import Mutation, Offer
-    from journal.versions import Record
+lazy from journal.client import Journal
+lazy from journal.connection import LINEARIZABLE, LOCAL, Consistency, at_least
+lazy from journal.offers import Delete, DeleteRange, Mutation, Offer, Put, prefix_range
+lazy from journal.versions import Record
+lazy from synod.cli.offer import failed
+lazy from synod.cli.reserved import refuse_own_records
 
 at_option = option("--at", type=click.IntRange(0), metavar="REVISION", help="Read as of this revision.")
 expect_option = option(
@@ -35,7 +35,6 @@ label_option = option(
 
 
 def parse_consistency(text: str) -> Consistency:
-    from journal.connection import LINEARIZABLE, LOCAL, at_least
 
     if text == "linearizable":
         return LINEARIZABLE
@@ -80,7 +79,6 @@ def put(
 
     VALUE "-" is standard input. Prints the revision.
     """
-    from journal.offers import Put
 
     data = sys.stdin.buffer.read() if value == b"-" else value
     _offer_one(target, Put(key, _map(data) if as_map else data, lease), expect, label)
@@ -102,8 +100,6 @@ def delete(target: Target, key: bytes, prefix: bool, force: bool, expect: int | 
     Prints the revision, and with --prefix how many keys were deleted. Deleting a missing key is not an error.
     Exit code 2, without --force, if KEY or the prefix overlaps Synod's own records.
     """
-    from journal.offers import Delete, DeleteRange, Offer, prefix_range
-    from synod.cli.reserved import refuse_own_records
 
     if prefix and expect is not None:
         raise click.UsageError("--expect applies to one key: it cannot be combined with --prefix.")
@@ -192,7 +188,6 @@ def scan(
     consistency: Consistency,
 ) -> None:
     """List keys and values in order, at one revision."""
-    from journal.offers import prefix_range
 
     if prefix and (start is not None or end is not None):
         raise click.UsageError("Give PREFIX, or --start and --end, not both.")
@@ -226,13 +221,11 @@ def submit(target: Target, offer: Offer) -> int:
     verdict = once(target).offer(offer)
     if isinstance(verdict, int):
         return verdict
-    from synod.cli.offer import failed
 
     raise failed(verdict)
 
 
 def _offer_one(target: Target, mutation: Mutation, expect: int | None, label: str) -> None:
-    from journal.offers import Offer
 
     key = getattr(mutation, "key", b"")
     conditions = () if expect is None else ((key, expect),)

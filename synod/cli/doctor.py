@@ -9,6 +9,15 @@ from journal.security.access import IDENTITY_VARIABLE
 from synod.cli.failures import DONE, FAILED
 from synod.cli.options import PORT, dir_option, examples, identity_option, json_option, option
 from synod.cli.output import emit
+lazy from synod.cli.cluster import API_PORT_ABOVE, BASE_PORT, NODES
+lazy from synod.cli.common import machine_here
+lazy from synod.cli.doctor_work import work_of
+lazy from synod.doctor.gather import gather
+lazy from synod.doctor.judge import Level, judge
+lazy from synod.doctor.judge_work import judge_work
+lazy from synod.local import LocalCluster, finds
+lazy from synod.local.state import HOST, NoCluster, NodePlan
+lazy from synod.machine.plan import ports_of
 
 
 @click.command(
@@ -40,11 +49,6 @@ def doctor(
     If a cluster runs here, it also asks its programs whether they are ready, and runs small trial tasks: they
     must start, resolve names and be reachable. Exit code 1 if there is a problem; a warning alone gives 0.
     """
-    from synod.cli.common import machine_here
-    from synod.doctor.gather import gather
-    from synod.doctor.judge import Level, judge
-    from synod.local import LocalCluster, finds
-    from synod.machine.plan import ports_of
 
     given = folder
     if here := machine_here(folder):
@@ -58,12 +62,8 @@ def doctor(
     if facts.has_cluster:
         facts = replace(facts, serves_dns=LocalCluster.load(folder).serves_dns)
     findings = judge(facts)
-    if here or facts.has_cluster:
-        from synod.cli.doctor_work import work_of
-        from synod.doctor.judge_work import judge_work
-
-        if work := work_of(given, identity):
-            findings += judge_work(work)
+    if (here or facts.has_cluster) and (work := work_of(given, identity)):
+        findings += judge_work(work)
     is_ok = all(each.level is not Level.PROBLEM for each in findings)
     lines = []
     for each in findings:
@@ -74,9 +74,6 @@ def doctor(
 
 def _ports(folder: Path) -> tuple[set[int], set[int] | None]:
     """Return the ports that `synod up` needs, and those of them that its cluster holds, if there is one."""
-    from synod.cli.cluster import API_PORT_ABOVE, BASE_PORT, NODES
-    from synod.local import LocalCluster
-    from synod.local.state import HOST, NoCluster, NodePlan
 
     try:
         cluster = LocalCluster.load(folder)

@@ -7,6 +7,10 @@ import click
 
 from synod.cli.common import read_input
 from synod.cli.options import Decorator, option, options, parse_pairs
+lazy from api.compose.load.variables import Interpolation
+lazy from api.files.json_text import InputInvalid
+lazy from api.files.read import FILE_BYTES_MAX, text_of
+lazy from api.files.shape import Unfit
 
 _FILES = "synod.env_files"
 
@@ -41,10 +45,6 @@ def _merged(context: click.Context, _option: click.Parameter, given: Sequence[st
 
 
 def _read(file: str, into: dict[str, str]) -> None:
-    from api.compose.load.variables import Interpolation
-    from api.files.json_text import InputInvalid
-    from api.files.read import FILE_BYTES_MAX, text_of
-    from api.files.shape import Unfit
 
     data, source = read_input(file, FILE_BYTES_MAX + 1)
     try:

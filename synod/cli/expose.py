@@ -3,7 +3,7 @@
 import time
 from itertools import chain, product
 from operator import itemgetter
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 import click
 
@@ -15,9 +15,9 @@ from synod.cli.failures import misuse, rejected
 from synod.cli.options import PORT, WholeDuration, examples, option
 from synod.cli.output import emit_json, next_table, table, warn
 from synod.cli.service_options import https_port, routes_of, routing
-
-if TYPE_CHECKING:
-    from journal.client import Journal
+lazy from balancer.holds import releases
+lazy from cluster.ops import near
+lazy from journal.client import Journal
 
 ROOT_READ_BYTES_MAX = 64 * 1024
 
@@ -144,8 +144,6 @@ def forget(target: Target, name: str) -> None:
     Stopping tasks no longer wait for it, and its targets' ports are reused. Make sure that its HAProxy is
     gone too, or it would keep sending requests to those ports.
     """
-    from balancer.holds import releases
-    from cluster.ops import near
 
     async def run(journal: Journal) -> None:
         async with open_feed(journal, target) as feed:

@@ -9,6 +9,9 @@ from typing import Any
 
 import click
 
+lazy from api.aws.errors import NO_SHARE, REFUSALS, THROTTLED
+lazy from synod.cli.habits import hint_for
+
 DONE = 0
 FAILED = 1
 REJECTED = 2
@@ -56,7 +59,6 @@ def unavailable(message: str, hint: str = SEE_STATUS) -> CommandFailed:
 
 def api_failure(code: str, message: str, status: int) -> CommandFailed:
     """Return an error of the API as a command's."""
-    from api.aws.errors import NO_SHARE, REFUSALS, THROTTLED
 
     if code in REFUSALS:
         hint = (
@@ -131,8 +133,6 @@ def unwrap(error: BaseException) -> BaseException:
 def report(error: BaseException, code: int, as_json: bool) -> None:
     """Say on standard error what failed and what to do next."""
     if isinstance(error, click.UsageError) and not as_json:
-        from synod.cli.habits import hint_for
-
         error.show()
         if hint := hint_for(error):
             click.echo(f"  {hint}", err=True)

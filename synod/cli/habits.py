@@ -2,6 +2,8 @@
 
 import click
 
+lazy from synod.jobs.slurm import replacement_of
+
 _SYNONYMS = {"ls": "list", "inspect": "show", "remove": "rm"}
 _SERVICE = "A service has ports and volumes: see `synod help service create`."
 _CREATE = "Write: synod service create NAME --image IMAGE, or for a plain process: NAME -- COMMAND"
@@ -75,7 +77,6 @@ def hint_for(error: click.UsageError) -> str:
 
 def _for_sbatch(option: str) -> str:
     """Return what replaces an option of sbatch on the command line; empty for any other option."""
-    from synod.jobs.slurm import replacement_of
 
     if not (replacement := replacement_of(option)):
         return ""

@@ -46,6 +46,7 @@ from synod.cli.options import (
 from synod.cli.output import clock, emit, emit_json, emit_table, warn
 from synod.cli.values import to_json, to_text
 from synod.local.state import DIRECT_PORT_ABOVE
+lazy from cluster.access.applications import why_reserved
 
 CONFINE_HINT = (
     "--confine stops tasks from taking over the machine. Use --no-confine only if the agent runs alone."
@@ -93,7 +94,6 @@ def checked_grant(role: str, prefixes: tuple[str, ...], read_only: bool) -> Gran
         if prefixes or read_only:
             raise misuse(f"--prefix and --read-only are for the role app, not {role}")
         return None
-    from cluster.access.applications import why_reserved
 
     try:
         grant = grant_of(map(os.fsencode, prefixes), is_read_only=read_only)

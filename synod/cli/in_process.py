@@ -9,10 +9,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
+lazy import logging
 
 import click
 import trio
+lazy import structlog
+lazy from structlog.typing import FilteringBoundLogger
 
 from api.aws.errors import ApiError
 from api.commands.session import Json, Session
@@ -24,14 +27,18 @@ from journal.util.lazy import dataclass
 from synod.cli.common import Target, loading, open_feed, print_from, with_journal
 from synod.cli.failures import api_failure
 from synod.cli.output import warn
-
-if TYPE_CHECKING:
-    from structlog.typing import FilteringBoundLogger
-
-    from agent.client.logs import LogReader
-    from api.core.calls import Call, StillEmpty
-    from cluster.state import InstanceView
-    from journal.security.access import Access
+lazy from agent.client.logs import LogReader
+lazy from api.auth.policy.principals import ROOT
+lazy from api.core.app import App
+lazy from api.core.calls import Api, Call, StillEmpty
+lazy from api.core.live import LiveState
+lazy from api.core.settings import ApiSettings
+lazy from api.ecs.arns import EcsArns
+lazy from api.logs.leaving import empty_of_logs
+lazy from cluster.state import InstanceView
+lazy from journal.http import Request
+lazy from journal.security.access import Access
+lazy from synod.cli.merged_logs import log_reader
 
 
 def with_session[T](
@@ -56,16 +63,12 @@ def with_session[T](
 
 
 async def _empty_of_logs(call: Call[Any], view: InstanceView) -> StillEmpty | None:
-    from api.logs.leaving import empty_of_logs  # slow to import
 
     return await empty_of_logs(call, view)
 
 
 def _logger() -> FilteringBoundLogger:
     """Return the API's log in a command: its warnings are the user's, and standard output is the result's."""
-    import logging
-
-    import structlog
 
     def show(_logger: object, _level: str, event: Mapping[str, Any]) -> NoReturn:
         warn(event.get("reason") or event["event"])
@@ -74,6 +77,10 @@ def _logger() -> FilteringBoundLogger:
     kind = structlog.make_filtering_bound_logger(logging.WARNING)
     logger: FilteringBoundLogger = structlog.wrap_logger(None, processors=[show], wrapper_class=kind).bind()
     return logger
+
+
+type _Context = Call[Any]
+"""Evaluated lazily: ``dataclass`` would import ``Call`` for a field that names it."""
 
 
 @dataclass(eq=False)
@@ -85,7 +92,7 @@ class _Local(Session):
     stack: AsyncExitStack
     _feed: ClusterFeed | None = None
     _excerpt: Excerpt | None = None
-    _call: Call[Any] | None = None
+    _call: _Context | None = None
 
     async def feed(self) -> ClusterFeed:
         if self._feed is None:
@@ -108,10 +115,6 @@ class _Local(Session):
         return self._feed or self._excerpt or await self.feed()
 
     async def context(self) -> Call[Any]:
-        from api.core.calls import Api, Call
-        from api.core.live import LiveState
-        from api.core.settings import ApiSettings
-        from api.ecs.arns import EcsArns
 
         if self._call is None:
             settings, live = ApiSettings(local_reads=True), LiveState(self.journal, await self.feed())
@@ -124,9 +127,6 @@ class _Local(Session):
         return self._call
 
     async def invoke(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
-        from api.auth.policy.principals import ROOT
-        from api.core.app import App
-        from journal.http import Request
 
         app = App((await self.context()).api, [import_module(f"api.{service}").SERVICE])
         return await app.invoke(Request(), ROOT, service, operation, params)
@@ -135,7 +135,6 @@ class _Local(Session):
         return self.target.access()
 
     def log_reader(self) -> LogReader:
-        from synod.cli.merged_logs import log_reader
 
         return log_reader(self.journal, self.target.access())
 

@@ -21,6 +21,10 @@ from synod.cli.in_process import with_session
 from synod.cli.options import examples, option, wait_option
 from synod.cli.output import emit_table, warn
 from synod.cli.tasks import SHOWN_INSTANCE, SHOWN_TASK, away
+lazy from api.commands.deregistration import deregister
+lazy from cluster.status.volume_rows import cannot_leave, is_drained, volume_rows
+lazy from schedulers.service.placing import desired_count
+lazy from schedulers.service.successors import why_no_move
 
 
 @click.group(
@@ -64,7 +68,6 @@ def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: 
     with pinned volumes stay until you run `synod volume move`; with --wait, exit code 2 when only those are
     left.
     """
-    from cluster.status.volume_rows import cannot_leave
 
     async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
         await _set_status(session, cluster_name, ids, "DRAINING")
@@ -107,8 +110,6 @@ def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, 
     Their logs are moved to other machines first. Their agents exit, and cannot restart with the same
     directories. Exit code 2 if one has tasks, pinned volumes, or logs that no other machine can take.
     """
-    from api.commands.deregistration import deregister
-    from cluster.status.volume_rows import volume_rows
 
     async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
         for each in ids:
@@ -176,7 +177,6 @@ async def _set_status(session: Session, cluster: str, ids: Sequence[str], status
 
 async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> None:
     """Wait until the instances are empty. Raises ``CommandFailed`` if only pinned tasks are left."""
-    from cluster.status.volume_rows import is_drained
 
     state = await wait_showing(
         session,
@@ -190,7 +190,6 @@ async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> 
 
 
 def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator[str]:
-    from schedulers.service.placing import desired_count
 
     for each in ids:
         tasks = [task for task in state.tasks(cluster, instance=each) if not task.stopped]
@@ -206,7 +205,6 @@ def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator
 
 
 def _stuck(state: ClusterState, cluster: str, instance: str) -> Iterator[str]:
-    from schedulers.service.successors import why_no_move
 
     for name in sorted(
         {task.task.service for task in state.live_tasks(cluster, instance) if task.task.service}

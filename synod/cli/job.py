@@ -20,6 +20,10 @@ from synod.cli.job_file import submission_params
 from synod.cli.job_template import template
 from synod.cli.options import Size, examples, option
 from synod.cli.output import Listing, emit_bytes, emit_json, warn
+lazy from agent.logs.lines import has_gap
+lazy from synod.cli.job_dry_run import show_dry_run
+lazy from synod.cli.job_fetch import Download, checked
+lazy from synod.cli.merged_logs import incomplete
 
 TROUBLES_SHOWN = 10
 
@@ -76,8 +80,6 @@ def run_job(
     when = {"after": given.pop("after"), "hold": given.pop("hold")}
     read_job = partial(submission_params, target, cluster_name, file, of_file, **given)
     if dry_run:
-        from synod.cli.job_dry_run import show_dry_run
-
         show_dry_run(target, cluster_name, lambda send: read_job(send=send) | when)
         return DONE
     params = {**read_job(), **when, "wait": wait}
@@ -186,8 +188,6 @@ def job_logs(
     A line begins with STEP[INDEX]#ATTEMPT, unless one attempt of one task is selected. Exit code 1 if lines
     were dropped or have expired, 3 if an agent does not answer.
     """
-    from agent.logs.lines import has_gap
-    from synod.cli.merged_logs import incomplete
 
     tasks, troubled, has_gaps = 0, set[str](), False
 
@@ -248,7 +248,6 @@ def fetch_outputs(
     DIR/STEP.failed-ATTEMPT. Exit code 1 if there is none, one is lost or a task has not succeeded; 3 if an
     agent does not answer. Run it again to get what is missing.
     """
-    from synod.cli.job_fetch import Download, checked
 
     given = {"cluster": cluster_name, "job": name, "step": step, **repeated(index=index)}
     outputs: dict[str, int] = {}

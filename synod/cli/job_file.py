@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from journal.util.files import is_file
 from journal.util.text import printable
@@ -15,18 +15,17 @@ from synod.cli.client import AnyTarget, Json
 from synod.cli.common import read_input
 from synod.cli.failures import validating
 from synod.cli.output import warn
-
-if TYPE_CHECKING:
-    from cluster.batch.submission import Submission
-    from synod.cli.job_files import Keep
+lazy from api.files.read import FILE_BYTES_MAX
+lazy from cluster.batch.submission import Submission
+lazy from journal.model.heartbeats import LATEST_LEVEL, LEVEL_OF_1_0
+lazy from synod.cli.job_files import Keep, NotSent, with_files
+lazy from synod.jobs.file import Given, read_job
 
 CODE_BYTES_MAX = 1 << 20
 
 
 def load_job(file: str, *, is_quiet: bool = False, **given: Any) -> Submission:
     """Return the job in a file ("-": standard input), or raise a usage error with its line."""
-    from api.files.read import FILE_BYTES_MAX
-    from synod.jobs.file import Given, read_job
 
     data, source = read_input(file, FILE_BYTES_MAX + 1)
     with validating():
@@ -51,8 +50,6 @@ def submission_params(
 
     ``given``: the fields of ``synod.jobs.file.Given``. Changes that are None do not count.
     """
-    from journal.model.heartbeats import LATEST_LEVEL, LEVEL_OF_1_0
-    from synod.cli.job_files import NotSent, with_files
 
     load, changes = (
         partial(load_job, file, **given or {}),

@@ -29,6 +29,7 @@ from synod.cli.output import progress, warn
 from synod.jobs.files import Choice, TooMany
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import WORKER
+lazy from synod.cli.by_key import store_of
 
 READINGS_MAX = 3
 """Of files that change while they are sent."""
@@ -170,8 +171,6 @@ def keep(
 
 def _remote(target: AnyTarget, cluster: str, instance: str, address: str) -> Remote:
     if isinstance(target, KeyTarget):
-        from synod.cli.by_key import store_of
-
         return store_of(target, cluster, instance)
     return Remote.at(target.access(), instance, address, PATH)
 

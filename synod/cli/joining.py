@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -13,9 +12,10 @@ from journal.security.credentials import Credentials, CredentialsUnusable
 from journal.util.files import exists
 from synod.cli.failures import misuse, validating
 from synod.cli.options import InSeconds, connection_options, identity_option, option, options, parse_endpoints
-
-if TYPE_CHECKING:
-    from journal.security.tokens import JoinToken
+lazy from journal.rpc.client.identity import JOIN_TIMEOUT_S, JOINED, mark_token_used
+lazy from journal.rpc.client.identity import join as join_cluster
+lazy from journal.security.keyring import Keyring
+lazy from journal.security.tokens import JoinToken, TokenInvalid, parse_token
 
 NEEDS_IDENTITY = "--join-token needs --identity, the directory to store the certificate in"
 
@@ -83,7 +83,6 @@ def _role_in(folder: Path) -> str | None:
 
 def check_token(token: str, role: str) -> JoinToken:
     """Return a token for a process of ``role`` (empty: any). Raises ``CommandFailed``."""
-    from journal.security.tokens import TokenInvalid, parse_token
 
     with validating("--join-token", only=TokenInvalid):
         parsed = parse_token(token)
@@ -100,8 +99,6 @@ def join(
     ``role``: of the process; empty: any. ``name``: what it is called already. ``cluster``: a node's. Raises
     ``NotJoined``, and what a node refuses it with.
     """
-    from journal.rpc.client.identity import JOIN_TIMEOUT_S, mark_token_used
-    from journal.rpc.client.identity import join as join_cluster
 
     if folder is None:
         raise misuse(NEEDS_IDENTITY)
@@ -142,8 +139,6 @@ def join(
 
 def _is_signed_on_disk(folder: Path, cluster: str) -> bool:
     """Whether a folder holds a node's identity and keys of this cluster, and not by a token."""
-    from journal.rpc.client.identity import JOINED
-    from journal.security.keyring import Keyring
 
     try:
         is_ours = Credentials(folder).identity.cluster == cluster

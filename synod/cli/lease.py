@@ -1,9 +1,9 @@
 """``synod lease``: leases, whose keys are deleted unless the lease is renewed."""
 
 import secrets
-from typing import TYPE_CHECKING
 
 import click
+lazy import trio
 
 from journal.limits import LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN
 from journal.offers import LeaseGrant, LeaseRevoke, Offer
@@ -13,9 +13,7 @@ from synod.cli.data import submit
 from synod.cli.lease_ids import lease_json
 from synod.cli.options import Duration, LeaseId, examples, option
 from synod.cli.output import emit
-
-if TYPE_CHECKING:
-    from journal.client import Journal
+lazy from journal.client import Journal
 
 
 @click.group(
@@ -65,7 +63,6 @@ def revoke(target: Target, number: int) -> None:
 @option("--once", is_flag=True, help="Renew once and exit.")
 def keep(target: Target, number: int, once: bool) -> None:
     """Keep a lease alive until Ctrl-C."""
-    import trio
 
     async def renew(journal: Journal) -> None:
         ttl_ms = await journal.keep_alive(number)

@@ -29,6 +29,7 @@ from synod.cli.failures import CommandFailed, misuse, rejected, unavailable
 from synod.cli.merged_logs import incomplete, print_merged
 from synod.cli.options import examples, option, since_option
 from synod.cli.output import emit_bytes
+lazy from synod.cli.by_key import print_logs, run_command
 
 FOLLOW_INTERVAL_S = 0.2
 
@@ -112,8 +113,6 @@ def logs(
     try:
         with until_interrupted(selection.follow):
             if isinstance(target, KeyTarget):
-                from synod.cli.by_key import print_logs
-
                 print_logs(target, cluster_name, name, selection)
             else:
                 print_from(target, show)
@@ -164,8 +163,6 @@ def way_into(
 ) -> Callable[[], Awaitable[int]]:
     """Return what runs a command in a task: through the API, at its agent, or on this machine."""
     if isinstance(target, KeyTarget):
-        from synod.cli.by_key import run_command
-
         wanted = wanted_here(task, container or "", command, has_terminal=tty)
         return partial(run_command, target, cluster, wanted)
     state = load_state(target)

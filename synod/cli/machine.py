@@ -34,6 +34,7 @@ from synod.machine.foreground import Foreground
 from synod.machine.managers import Systemd
 from synod.machine.plan import API_PORT, NODE_PORT, ROLES, SERVER, WORKER, Machine
 from synod.machine.tokens import MACHINES_MAX
+lazy from synod.cli.instance import instance
 
 
 class _Group(click.Group):
@@ -185,7 +186,6 @@ def remove(target: Target, name: str, force: bool) -> None:
 
 
 def _remove(target: Target, known: leaving.Known, force: bool) -> None:
-    from synod.cli.instance import instance
 
     check = partial(leaving.check_removable, known=known)
     with_journal(target, check, forever=True)

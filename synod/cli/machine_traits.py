@@ -11,6 +11,7 @@ import click
 from synod.cli.failures import misuse
 from synod.cli.options import option, options, parse_pairs
 from synod.machine.plan import MACHINE_ATTRIBUTE, WORKER, ZONE_ATTRIBUTE, Machine
+lazy from agent.net.tunnel import why_unavailable
 
 GPUS_MAX = 1024
 _NAME = re.compile(r"[A-Za-z0-9_./-]{1,128}")
@@ -45,11 +46,9 @@ def _attributes(_context: click.Context, _option: click.Parameter, given: Iterab
 
 
 def _wireguard(_context: click.Context, _option: click.Parameter, mode: str | None) -> str | None:
-    if mode == "always" and os.geteuid() == 0:  # others are told that the command needs root
-        from agent.net.tunnel import why_unavailable
-
-        if why_not := why_unavailable():
-            raise click.BadParameter(why_not)
+    # others are told that the command needs root
+    if mode == "always" and os.geteuid() == 0 and (why_not := why_unavailable()):
+        raise click.BadParameter(why_not)
     return mode
 
 

@@ -9,6 +9,8 @@ from synod.cli.api import api_options, port_options
 from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
 from synod.cli.options import examples, option
+lazy from api.main import Process, run
+lazy from api.marathon.port import Port
 
 
 @click.command(
@@ -29,8 +31,6 @@ def marathon(target: Target, listen: str, cluster_name: str, **given: Any) -> in
     `synod api` does. It is stateless, and `synod scheduler` runs the deployments: run any number, and stop
     any at any time.
     """
-    from api.main import Process, run
-    from api.marathon.port import Port
 
     async def serve(process: Process) -> None:
         port = Port(process.app.api, cluster_name)

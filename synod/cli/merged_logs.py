@@ -22,6 +22,7 @@ from journal.util.text import printable
 from synod.cli.failures import CommandFailed
 from synod.cli.output import emit_bytes, warn
 from synod.cli.terminal import screen
+lazy from synod.admin.users import TABLE
 
 SHOWN_TASK = 8
 COLOURS = ("cyan", "yellow", "green", "magenta", "blue", "bright_cyan", "bright_yellow", "bright_magenta")
@@ -32,7 +33,6 @@ def log_reader(journal: Journal, access: Access | None) -> FallbackReader:
     names: set[str] | None = None
 
     async def teams() -> set[str]:
-        from synod.admin.users import TABLE
 
         nonlocal names
         if names is None:

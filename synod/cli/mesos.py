@@ -10,6 +10,8 @@ from synod.cli.api import api_options, port_options
 from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
 from synod.cli.options import cluster_name_option, examples, option
+lazy from api.main import run
+lazy from api.mesos.main import serve
 
 BODY_BYTES_MAX = 8 * 1024 * 1024
 """One ACCEPT may carry the data of many tasks."""
@@ -33,8 +35,6 @@ def mesos(target: Target, cluster_name: str, **given: Any) -> int:
     It needs an identity of the role api. It is stateless, and `synod scheduler` makes the resource offers:
     run any number, and stop any at any time.
     """
-    from api.main import run
-    from api.mesos.main import serve
 
     with validating():
         check_name(cluster_name, "cluster")

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import reduce
 from pathlib import Path
 from typing import Any
+lazy import datetime
 
 import click
 
@@ -21,6 +22,8 @@ from journal.util import endpoints
 from journal.util.text import printable
 from journal.util.transports import TRANSPORT_VARIABLE, TRANSPORTS
 lazy from synod import units
+lazy from synod.cli.lease_ids import parse_lease
+lazy from synod.machine.plan import ROLES
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
@@ -141,7 +144,6 @@ class LeaseId(click.ParamType[int]):
         self._may_be_zero = may_be_zero
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        from synod.cli.lease_ids import parse_lease
 
         try:
             lease = parse_lease(value)
@@ -249,7 +251,6 @@ def parse_members(text: str) -> dict[int, str]:
 
 def parse_since(text: str) -> int:
     """Return the time of ``10m`` (ago) or ``2026-01-31T12:00``, in milliseconds since the epoch."""
-    import datetime
 
     try:
         seconds = datetime.datetime.fromisoformat(text).timestamp()
@@ -331,7 +332,6 @@ def endpoints_option(note: str = "", *, required: bool = False) -> Decorator:
 
 
 def _roles(text: str) -> tuple[str, ...]:
-    from synod.machine.plan import ROLES
 
     given = [word.strip().lower() for word in text.split(",")] if text else []
     if unknown := [word for word in given if word not in ROLES]:

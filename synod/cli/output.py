@@ -8,10 +8,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import click
+lazy from rich.console import Console
+lazy from rich.text import Text
 
 from journal.util.lazy import dataclass
 from journal.util.text import printable
 from synod.cli.terminal import TerminalText, screen
+lazy from synod.cli.tables import Table
 
 Row = Sequence[object]
 
@@ -77,7 +80,6 @@ class Listing[T]:
     @contextlib.contextmanager
     def open(self, as_json: bool, fields: Mapping[str, Any]) -> Iterator[Callable[[Iterable[T]], None]]:
         """Yield a function that prints further items. ``fields``: as for ``json_list``."""
-        from synod.cli.tables import Table
 
         if as_json:
             with json_list(fields, self.name) as add:
@@ -112,7 +114,6 @@ def emit_value(value: bytes) -> None:
 
 def table(columns: Sequence[str], rows: Iterable[Row], *, right: Sequence[str] = ()) -> None:
     """Print a table; the columns named in ``right`` are aligned to the right."""
-    from synod.cli.tables import Table
 
     printed = Table(columns, right=right)
     printed.add(rows)
@@ -140,8 +141,6 @@ def progress(text: str, *, quiet: bool = False) -> Iterator[Callable[[str], None
                 click.echo(text, err=True)
         yield lambda _text: None
         return
-    from rich.console import Console
-    from rich.text import Text
 
     status = Console(file=screen(sys.stderr)).status(Text(printable(text)))
     with unread:

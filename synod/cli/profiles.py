@@ -2,6 +2,9 @@
 
 import os
 
+lazy from botocore.exceptions import BotoCoreError
+lazy from botocore.session import Session
+
 from synod.cli.failures import misuse
 
 
@@ -18,8 +21,6 @@ def settings_of(profile: str | None) -> dict[str, str]:
 
 
 def _read_profile(name: str) -> dict[str, str]:
-    from botocore.exceptions import BotoCoreError
-    from botocore.session import Session
 
     try:
         return dict(Session(profile=name).get_scoped_config())

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+lazy import trio
 
 from synod.cli.common import shown_path
 from synod.cli.failures import DONE, misuse
@@ -35,6 +36,16 @@ from synod.cli.options import (
     program_options,
 )
 from synod.cli.providers import providers_option
+lazy from cluster.access.policy import Roles
+lazy from cluster.workload import ClusterWorkload
+lazy from journal.limits import Limits
+lazy from journal.program.node import NodeOptions
+lazy from journal.program.node import run as run_node
+lazy from journal.rpc.server.edge import EdgeLimits
+lazy from journal.storage.relocation import note_relocation
+lazy from journal.types import NodeId
+lazy from schedulers.main import SchedulerOptions
+lazy from schedulers.main import run as run_scheduler
 
 
 @click.command(
@@ -171,11 +182,6 @@ def node(moved: bool, join_token: str | None, **given: Any) -> int:
             raise misuse("--moved is for an existing node: not with --create, --join or --rejoin")
         return _record_move(number, folder, given["cluster"], members)
     check_start(**given)
-    from cluster.access.policy import Roles
-    from cluster.workload import ClusterWorkload
-    from journal.limits import Limits
-    from journal.program.node import NodeOptions, run
-    from journal.rpc.server.edge import EdgeLimits
 
     identity = own_identity(given["identity"], "node", folder, join_token)
     if join_token:
@@ -193,7 +199,7 @@ def node(moved: bool, join_token: str | None, **given: Any) -> int:
         limits=Limits(**{name: given.pop(name) for name in ("disk_reserve_bytes", "log_slots_retained")}),
         edge_limits=EdgeLimits.for_etcd_responses(given.pop("etcd_response_bytes_max")),
     )
-    return run(NodeOptions(dir=folder, workload=ClusterWorkload(), policy=Roles(), **given))
+    return run_node(NodeOptions(dir=folder, workload=ClusterWorkload(), policy=Roles(), **given))
 
 
 def check_start(
@@ -226,10 +232,6 @@ def check_start(
 
 def _record_move(node: int, folder: Path, cluster: str, members: Mapping[int, str]) -> int:
     """Record the members' new addresses in a stopped node's directory."""
-    import trio
-
-    from journal.storage.relocation import note_relocation
-    from journal.types import NodeId
 
     if not members:
         raise misuse("--moved needs --members with every member's new address")
@@ -279,8 +281,7 @@ def scheduler(cluster: str | None, join_token: str | None, **given: Any) -> int:
 
     All its state is in the journal, so it can be killed at any time.
     """
-    from schedulers.main import SchedulerOptions, run
 
     if join_token:
         join_cluster(join_token, "scheduler", given["identity"], given["endpoints"])
-    return run(SchedulerOptions(journal=cluster, is_open=is_open_by_name(), **given))
+    return run_scheduler(SchedulerOptions(journal=cluster, is_open=is_open_by_name(), **given))

@@ -10,6 +10,8 @@ from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import CommandFailed, validating
 from synod.cli.options import examples, option
 from synod.cli.output import clock, emit, emit_table, next_table
+lazy from synod.cli.apply_report import Report, show_log, steps_in
+lazy from synod.cli.compose import usual_project
 
 
 @click.group(
@@ -90,7 +92,6 @@ def rollback(
     They get the images and files that they ran then. Data is not rolled back. A second rollback goes further
     back. Without NAME: the project of this folder's Compose file.
     """
-    from synod.cli.apply_report import Report, show_log, steps_in
 
     params, report = {"cluster": cluster_name, "name": _named(name)}, Report(dry_run, target.as_json)
     asked = {**params, "dry_run": dry_run} | ({} if to is None else {"to": to})
@@ -116,7 +117,6 @@ def _named(name: str | None) -> str:
         raise click.UsageError("NAME is empty")
     if name is not None:
         return name
-    from synod.cli.compose import usual_project
 
     with validating(hint="Name the project; `synod project list` lists them."):
         return usual_project()

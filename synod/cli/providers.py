@@ -10,6 +10,7 @@ import click
 from cluster.kinds import NAME
 from synod.cli.failures import misuse
 from synod.cli.options import option, options
+lazy from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
 
 
 def parse_providers(given: Sequence[str]) -> dict[str, list[str]]:
@@ -61,7 +62,6 @@ pool_options = options(
 
 def pool_attributes(pool: str, machine: str) -> dict[str, str]:
     """Return the attributes that ``pool_options`` stand for."""
-    from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
 
     if machine and not pool:
         raise misuse("--machine needs --pool")

@@ -9,6 +9,8 @@ from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.options import Decorator, InBytes, examples, option
 from synod.cli.output import emit, emit_table
+lazy from api.files.shape import Unfit
+lazy from synod.jobs.values import cpu, mib
 
 NONE = "none"
 DIGITS_MAX = 10
@@ -45,8 +47,6 @@ def _amounts(_context: click.Context, _option: click.Parameter, given: Iterable[
 
 def _with_unit(name: str, value: str) -> str:
     """Return the number of ``2G`` or ``2 vCPU``, as in a job file."""
-    from api.files.shape import Unfit
-    from synod.jobs.values import cpu, mib
 
     try:
         return str((cpu if name == "cpu" else mib)(value, name))

@@ -1,7 +1,5 @@
 """``synod secret rotate-key``: replaces the key that encrypts secrets."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from synod.cli.common import Target, target_options, with_journal
@@ -9,10 +7,14 @@ from synod.cli.failures import DONE, FAILED, unavailable
 from synod.cli.options import examples, option
 from synod.cli.output import emit, emit_json, next_table, progress, table, warn
 from synod.cli.values import to_text
-
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from journal.security.access import Access
+lazy from journal.client import Journal
+lazy from journal.errors import Unavailable
+lazy from journal.rpc.pb.vault_pb2 import KeysRequest
+lazy from journal.security.access import Access
+lazy from journal.security.credentials import Tls
+lazy from synod.admin.recovery import stored_contents
+lazy from synod.admin.sealing import node_keys, rotate, values_by_key
+lazy from synod.cli.identities import credentials_of
 
 UNREADABLE_SHOWN_MAX = 10
 
@@ -32,12 +34,6 @@ def rotate_key(target: Target, status: bool) -> int:
     That includes parameters, access keys, roles and webhooks. Values do not change, and nothing restarts.
     Every node must be up. If it is interrupted, everything can still be decrypted: run it again.
     """
-    from journal.errors import Unavailable
-    from journal.security.access import Access
-    from journal.security.credentials import Tls
-    from synod.admin.recovery import stored_contents
-    from synod.admin.sealing import rotate
-    from synod.cli.identities import credentials_of
 
     access = Access(credentials_of(target), Tls.REQUIRE)  # a key never travels in plaintext
     if status:
@@ -69,8 +65,6 @@ def rotate_key(target: Target, status: bool) -> int:
 
 
 async def _status(journal: Journal, access: Access, as_json: bool) -> int:
-    from journal.rpc.pb.vault_pb2 import KeysRequest
-    from synod.admin.sealing import node_keys, values_by_key
 
     nodes, values = await node_keys(journal, access, KeysRequest()), await values_by_key(journal)
     in_use = values.keys() | {each.ids[-1] for each in nodes if each.ids}

@@ -17,6 +17,7 @@ from synod.cli.failures import FAILED
 from synod.cli.options import examples, key_bytes, option
 from synod.cli.output import clock, emit, emit_json, emit_table, emit_value, warn
 from synod.cli.sealing import rotate_key
+lazy from cluster.secrets.references import registry_secret
 
 
 @click.group(
@@ -92,7 +93,6 @@ def login(target: AnyTarget, registry: str, username: str, cluster_name: str) ->
     The password comes from a prompt, or from standard input. Prints the secret that has them.
     The registry is not asked: a wrong password fails the next pull.
     """
-    from cluster.secrets.references import registry_secret
 
     host = re.sub("^https?://|/.*", "", registry)
     if not re.fullmatch(r"(localhost|[\w-]+(?=:)|[\w-]+(\.[\w-]+)+)(:[0-9]+)?", host, re.ASCII):

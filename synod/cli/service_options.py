@@ -17,6 +17,7 @@ from synod.cli.client import Json
 from synod.cli.environment import environment_options
 from synod.cli.failures import misuse
 from synod.cli.options import PORT, TIME, TaskMemory, option, options, pairs_option, pool_option, team_option
+lazy from cluster.records.certificates import HTTPS_PORT
 
 _HEALTH = {
     "health_interval": "interval",
@@ -208,7 +209,6 @@ updating = options(
 
 
 def https_port() -> int:
-    from cluster.records.certificates import HTTPS_PORT  # most commands do without the records
 
     return HTTPS_PORT
 

@@ -29,6 +29,7 @@ from synod.cli.status_problems import find_problems
 from synod.local.api import ApiView, view_api
 from synod.local.programs import ProgramView, view_programs
 from synod.local.view import NodeView, votes_of, what_is_missing
+lazy from synod.machine.probes import view_machine
 
 WAIT_S = 60.0
 POLL_S = 0.25
@@ -72,8 +73,6 @@ def status(
     """
     api, programs = None, []
     if endpoints is None and os.geteuid() == 0 and (here := machine_here(folder)):
-        from synod.machine.probes import view_machine
-
         programs = view_machine(here, timeout_s)
     ask = _ask_members if endpoints is None else _ask_strangers
     endpoints, identity = or_machine(endpoints, folder, identity)

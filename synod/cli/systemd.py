@@ -21,6 +21,7 @@ from synod.machine import shutdown
 from synod.machine.folder import FOLDER_VARIABLE, MachineFolder
 from synod.machine.host import DOCKER_SOCKET
 from synod.machine.managers import TEND, TEND_S, USERS
+lazy from synod.cli.app import app
 
 DISK_FAILED = 3
 """The exit code of a node that must not be started over and over."""
@@ -107,7 +108,6 @@ def _shutdown_note(folder: str) -> str:
 
 def _checked(program: str, options: Sequence[str], user: str | None) -> tuple[dict[str, Any], str]:
     """Return a program's options by their flags, and its user."""
-    from synod.cli.app import app
 
     command = app.commands[program]
     context = command.make_context(f"synod systemd {program}", list(options))

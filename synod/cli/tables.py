@@ -9,6 +9,7 @@ import sys
 import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
+lazy import shutil
 lazy from bisect import bisect_right
 
 from journal.util.text import printable
@@ -30,7 +31,6 @@ _STYLES = {
 
 
 def _window_columns() -> int:
-    import shutil  # and with it archives of all kinds, for this one function
 
     return shutil.get_terminal_size().columns
 

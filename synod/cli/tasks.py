@@ -30,6 +30,8 @@ from synod.cli.options import (
     team_option,
 )
 from synod.cli.output import Listing, clock, emit_json, table, warn
+lazy from cluster.status.health import AGENT_AWAY
+lazy from synod.cli.interactive import sit_at_task
 
 SHOWN_TASK = 12
 SHOWN_INSTANCE = 8
@@ -170,8 +172,6 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
 
     call(target, "synod", "RunCommand", params, waits=params["wait"] or params["queue"], on_part=on_part)
     if is_interactive and run["placed"]:
-        from synod.cli.interactive import sit_at_task
-
         return sit_at_task(target, cluster_name, run["placed"][0]["task"], has_terminal)
     rows = run.get("tasks", [])
     if target.as_json:
@@ -293,7 +293,6 @@ def dated(reason: str, since: float | None) -> str:
 
 def away(is_away: bool, since: float | None) -> str:
     """Say since when an agent is away, "" where it is not."""
-    from cluster.status.health import AGENT_AWAY
 
     return dated(AGENT_AWAY, since) if is_away else ""
 

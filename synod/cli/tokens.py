@@ -33,6 +33,7 @@ from synod.cli.options import DIRECTORY, Duration, endpoints_option, examples, m
 from synod.cli.output import clock, emit, emit_json, warn
 from synod.cli.providers import checked_name, pool_attributes, pool_options
 from synod.machine.tokens import PREFIX as MACHINE_PREFIX
+lazy from synod.cli.machine_setup import join_machine, join_worker
 
 TOKEN_BYTES_MAX = 8_192
 PROGRAMS = ("agent", "scheduler", "api", "balancer")
@@ -190,8 +191,6 @@ def join_cluster(
     named = {"cluster-name": cluster_name, "pool": pool, "machine": machine}
     placement = [f"--{name}={value}" for name, value in named.items() if value]
     if join_token.strip().startswith(MACHINE_PREFIX):
-        from synod.cli.machine_setup import join_machine
-
         if folder or context.get_parameter_source("endpoints") is click.core.ParameterSource.COMMANDLINE:
             raise misuse("a machine's token takes neither --endpoints nor --dir")
         join_machine(join_token, roles, address, foreground, placement, traits)
@@ -201,8 +200,6 @@ def join_cluster(
             f"the token is incomplete or damaged: copy all of it, from {MACHINE_PREFIX} or synod-ROLE- on"
         )
     if placement:
-        from synod.cli.machine_setup import join_worker
-
         check_token(join_token, Role.AGENT)
         if not pool or endpoints is None or folder or set(roles) - {"worker"}:
             raise misuse(

@@ -27,6 +27,7 @@ from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option, options
 from synod.cli.output import clock, emit, emit_json, emit_table, warn
+lazy from api.aws.actions import mistake_in
 
 POLICY_BYTES_MAX = 32 * 1024
 TEAMS_MAX = 50
@@ -117,7 +118,6 @@ def _read_policy(path: Path) -> Attached:
 
 
 def _mistake_in(policy: Attached) -> str:
-    from api.aws.actions import mistake_in  # other commands do without botocore
 
     return mistake_in(policy.boundary or policy.document)
 

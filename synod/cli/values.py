@@ -10,6 +10,8 @@ import binascii
 import json
 from typing import Any
 
+lazy import msgpack
+
 from journal.util.text import printable
 
 
@@ -34,7 +36,6 @@ def from_json(value: Any, where: str) -> bytes:
 
 def pack_map(fields: dict[str, Any], where: str) -> bytes:
     """Return a map as msgpack. Raises ValueError where a number has more than 64 bits."""
-    import msgpack
 
     try:
         return bytes(msgpack.packb(fields))
@@ -56,7 +57,6 @@ def to_json(data: bytes) -> Any:
 
 def unpack_map(data: bytes) -> dict[str, Any] | None:
     """Return the fields of a msgpack map that JSON can say too; None for all other bytes."""
-    import msgpack
 
     try:
         fields = msgpack.unpackb(data)

@@ -21,6 +21,7 @@ from synod.jobs.beside import start_beside
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, string
 from synod.jobs.words import pairs
+lazy from api.aws import model
 
 Json = dict[str, Any]
 
@@ -306,7 +307,6 @@ def _volumes(value: Any, where: str, directory: str) -> list[tuple[Json, Json]]:
 
 
 def _members() -> Json:
-    from api.aws import model
 
     return dict(model.load("ecs").operations["RegisterTaskDefinition"].input.members)
 

@@ -9,6 +9,8 @@ from enum import Enum, auto
 from functools import cached_property
 from typing import Any, NamedTuple
 
+lazy from pathspec import GitIgnoreSpec
+
 from agent.host.trees import is_local
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX, text_of
@@ -185,7 +187,6 @@ def _read(path: str, directory: str, *, is_own: bool = False) -> Iterator[_Rules
     """Git passes over a line that is no pattern. In Synod's own file it is an error."""
     if not os.path.isfile(path):  # noqa: PTH113
         return
-    from pathspec import GitIgnoreSpec
 
     try:
         with open(path, "rb") as file:  # noqa: PTH123

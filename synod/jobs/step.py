@@ -18,6 +18,7 @@ from cluster.syntax.index_sets import COUNT_MAX
 from synod.jobs import definition, values
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, several, string
+lazy from schedulers.placement import StrategyInvalid, strategy_of
 
 KEYS = (
     *definition.KEYS,
@@ -214,7 +215,6 @@ def _pools(value: Any, where: str) -> list[Mapping[str, Any]]:
 
 
 def _strategy(value: Any, where: str) -> list[Mapping[str, str]]:
-    from schedulers.placement import StrategyInvalid, strategy_of
 
     strategies: list[Mapping[str, str]] = []
     for place, item in several(value, where):

@@ -3,13 +3,12 @@
 import socket
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+lazy import ssl
 
 from journal.util.endpoints import address_of
 from synod.local.state import HOST, NotReady
-
-if TYPE_CHECKING:
-    from synod.local.cluster import LocalCluster
+lazy from synod.local.cluster import LocalCluster
 
 _SAID_BYTES_MAX = 4_000
 
@@ -71,7 +70,6 @@ def _connect(endpoint: str, timeout_s: float, trusted: Path | None) -> socket.so
     address = address_of(endpoint)
     if trusted is None:
         return socket.create_connection(address, timeout_s)
-    import ssl
 
     context = ssl.create_default_context(cafile=trusted)
     with socket.create_connection(address, timeout_s) as plain:

@@ -3,6 +3,9 @@
 from pathlib import Path
 from typing import Any
 
+lazy import boto3
+lazy from botocore.config import Config
+
 from journal.security.credentials import OWN, TRUSTED
 from synod.local.plan import ClusterPlan
 
@@ -15,8 +18,6 @@ def client(cluster: ClusterPlan, service: str = "ecs") -> Any:
 
 def client_at(url: str, service: str = "ecs", identity: Path | None = None) -> Any:
     """The same for any address. ``identity``: the folder of the certificate to show."""
-    import boto3
-    from botocore.config import Config
 
     config = Config(
         connect_timeout=2,

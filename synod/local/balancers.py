@@ -5,11 +5,11 @@ from pathlib import Path
 
 from synod.local.kinds import kind_of
 from synod.local.state import LocalClusterError
+lazy from balancer.haproxy import Haproxy, HaproxyError, find_haproxy
 
 
 def balancer_plan(folder: Path, number: int = 1) -> tuple[str, list[str]]:
     """Return its name and options for ``set_extra``. Raises ``LocalClusterError`` without HAProxy."""
-    from balancer.haproxy import HaproxyError, find_haproxy
 
     try:
         find_haproxy()
@@ -23,6 +23,4 @@ def stop_proxies(folder: Path, names: Iterable[str]) -> None:
     """End the HAProxy of each balancer among these processes: like a task, it outlives who started it."""
     for name in names:
         if kind_of(name) == "balancer":
-            from balancer.haproxy import Haproxy
-
             Haproxy(folder / name).stop()

@@ -21,7 +21,6 @@ import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from journal.util.files import exists
 from journal.util.transports import GRPCIO, TRANSPORT_VARIABLE
@@ -49,12 +48,17 @@ from synod.local.state import (
     require_port,
 )
 from synod.local.view import NodeView, ballot_of, view_of, what_is_missing
+lazy from cluster.containers.confinement import AS_OWNER_VARIABLE
+lazy from journal.errors import JournalError
+lazy from journal.once import statuses
+lazy from journal.program import logfile
+lazy from journal.status import NodeStatus
+lazy from synod.admin.probe import alive_instances, in_thread
+lazy from synod.local.balancers import stop_proxies
+lazy from synod.local.commands import agent_words, node_words, overridden, program_words
+lazy from synod.local.growth import grow
 lazy from synod.local.images import ignores_images
 lazy from synod.local.tasks import containers, note_tasks, stop_tasks
-
-if TYPE_CHECKING:
-    from journal.status import NodeStatus
-
 
 STOP_PATIENCE_S = 10.0
 UP = "up"
@@ -305,8 +309,6 @@ class LocalCluster(ClusterPlan):
 
         Raises ``LocalClusterError``, and what ``Journal.change_members`` raises.
         """
-        from synod.admin.probe import in_thread
-        from synod.local.growth import grow
 
         if not any(plan.todo for plan in self.plans()) and len(self.nodes) >= nodes:
             return []
@@ -361,7 +363,6 @@ class LocalCluster(ClusterPlan):
 
     def kill_all(self) -> None:
         """SIGKILL everything at once, as a loss of power would; the plan stays."""
-        from synod.local.balancers import stop_proxies
 
         with self._file.changing() as state:
             stop_all(list(self._alive(state).values()), self._children, patience_s=0, force=True)
@@ -386,7 +387,6 @@ class LocalCluster(ClusterPlan):
         data stay: ``start`` brings the same cluster back. ``only`` names the processes to stop;
         ``tasks=False`` leaves tasks running, and the next agent on the folder takes them back.
         """
-        from synod.local.balancers import stop_proxies
 
         killed: list[str] = []
         with self._file.changing() as state:
@@ -427,8 +427,6 @@ class LocalCluster(ClusterPlan):
         askable = [self._status_endpoint(plan) for plan in state.nodes if plan.name in alive.keys() - paused]
         answers: dict[str, NodeStatus | str] = {}
         if askable:
-            from journal.once import statuses
-
             answers = statuses(askable, state.cluster, timeout_s, self.access)
         return [
             view_of(plan, alive.get(plan.name), plan.name in paused, answers.get(self._status_endpoint(plan)))
@@ -515,24 +513,18 @@ class LocalCluster(ClusterPlan):
         return {name: ref for name, ref in state.running.items() if ref.alive}
 
     def _spawn_node(self, state: State, plan: NodePlan) -> ProcessRef:
-        from synod.local.commands import node_words
 
         return self._spawn(state, plan.name, node_words(state, plan, self.node_folder(plan.node)))
 
     def _spawn_agent(self, state: State, plan: AgentPlan) -> ProcessRef:
-        from synod.local.commands import agent_words
 
         return self._spawn(state, plan.name, agent_words(state, plan, self.agent_folder(plan.agent)))
 
     def _spawn_program(self, state: State, name: str) -> ProcessRef:
-        from synod.local.commands import program_words
 
         return self._spawn(state, name, program_words(state, name, self.folder))
 
     def _spawn(self, state: State, name: str, command: Sequence[str]) -> ProcessRef:
-        from cluster.containers.confinement import AS_OWNER_VARIABLE
-        from journal.program import logfile  # `synod status` starts nothing
-        from synod.local.commands import overridden
 
         # The child runs this very source tree, wherever it is started from.
         source = str(Path(__file__).resolve().parents[2])
@@ -560,8 +552,6 @@ class LocalCluster(ClusterPlan):
         return plan.endpoint
 
     def _connected(self, timeout_s: float) -> set[str]:
-        from journal.errors import JournalError
-        from synod.admin.probe import alive_instances
 
         try:
             return alive_instances(self.endpoints, self.cluster_id, timeout_s, self.access)

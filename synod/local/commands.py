@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+lazy import shlex
 
 from cluster.containers.confinement import AS_OWNER
 from synod.local.kinds import kind_of
@@ -83,8 +84,6 @@ def program_words(state: State, name: str, folder: Path) -> list[str]:
     if state.healthy_after_s is not None:
         words += ["--healthy-after", f"{state.healthy_after_s:g}"]
     if state.provides:
-        import shlex  # not for commands that start nothing
-
         provider = [sys.executable, "-P", "-m", "synod.local.provider", str(folder)]
         words += ["--provider", f"*={shlex.join(provider)}"]
     return overridden(words, state.scheduler_args)

@@ -2,15 +2,12 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING
 
 from journal.util.endpoints import host_port
 from synod.local.api import health, trusted_by
 from synod.local.kinds import DIALECTS, kind_of
 from synod.local.state import HOST, NotReady, require_port
-
-if TYPE_CHECKING:
-    from synod.local.cluster import LocalCluster
+lazy from synod.local.cluster import LocalCluster
 
 PLAINTEXT = "--allow-plaintext"
 

@@ -5,10 +5,14 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+lazy import trio
+
 from journal.util.lazy import dataclass
 from synod.local.balancers import balancer_plan, stop_proxies
 from synod.local.cluster import LocalCluster
 from synod.local.state import LocalClusterError
+lazy from agent.docker.api import DockerApi, DockerError
+lazy from balancer.haproxy import HaproxyTooOld
 
 SOCKET_DEFAULT = Path("/var/run/docker.sock")
 ANSWER_S_MAX = 5.0
@@ -49,10 +53,6 @@ def find_engine(socket: Path) -> Engine:
     if not os.access(socket, os.W_OK):
         fix = "join its group, and log in again: sudo usermod -aG docker $USER"
         return Engine(socket, problem=f"no permission for {socket}", fix=fix)
-
-    import trio
-
-    from agent.docker.api import DockerApi, DockerError
 
     async def ask() -> Engine:
         with trio.fail_after(ANSWER_S_MAX):
@@ -114,7 +114,6 @@ def use_haproxy(cluster: LocalCluster, wanted: bool | None, *, looks: bool) -> s
         return ""
     if HAPROXY in cluster.declined:
         return "HAProxy: off, so services cannot be exposed; to use it: synod up --balancer"
-    from balancer.haproxy import HaproxyTooOld
 
     try:
         plan = balancer_plan(cluster.folder)

@@ -1,7 +1,6 @@
 """Growing a cluster on this machine while it runs: each new node is added, started and promoted."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -11,10 +10,8 @@ from journal.paxos.changes import AddLearner
 from journal.types import NodeId
 from synod.admin.members import ensure, promote
 from synod.local.state import ADD, PROMOTE, LocalClusterError, NodePlan
-
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from synod.local.plan import ClusterPlan
+lazy from journal.client import Journal
+lazy from synod.local.plan import ClusterPlan
 
 
 async def grow(

@@ -12,10 +12,8 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from synod.local import LocalCluster
+lazy from synod.local import LocalCluster
 
 POLL_INTERVAL_S = 0.5
 """For an owner whose forked children keep the pipe open."""
@@ -55,7 +53,6 @@ def _kill_unrecorded(logs: Path) -> None:
 def main(folder: Path, owner: int) -> None:
     while os.getppid() == owner and not select.select([sys.stdin], [], [], POLL_INTERVAL_S)[0]:
         pass
-    from synod.local import LocalCluster
 
     cluster = LocalCluster(folder)
     try:

@@ -1,13 +1,15 @@
 """Drops the agents of a local cluster whose container instances were removed: they are of no more use."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from synod.admin.probe import in_thread
 from synod.local.tasks import has_registered
-
-if TYPE_CHECKING:
-    from synod.local.cluster import LocalCluster
+lazy from agent.decide.subnets import instances_of
+lazy from cluster.keys import DEFAULT_CLUSTER, Kind, parse, within
+lazy from cluster.records import InstanceStatus
+lazy from journal.client import ClientConfig, connect
+lazy from journal.offers import prefix_range
+lazy from synod.local.cluster import LocalCluster
 
 
 def forget_removed(cluster: LocalCluster, timeout_s: float) -> list[int]:
@@ -23,11 +25,6 @@ def forget_removed(cluster: LocalCluster, timeout_s: float) -> list[int]:
 
 
 async def _removed(cluster: LocalCluster, timeout_s: float) -> set[str]:
-    from agent.decide.subnets import instances_of
-    from cluster.keys import DEFAULT_CLUSTER, Kind, parse, within
-    from cluster.records import InstanceStatus
-    from journal.client import ClientConfig, connect
-    from journal.offers import prefix_range
 
     config = ClientConfig(timeout_s=timeout_s)
     async with connect(

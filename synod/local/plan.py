@@ -33,6 +33,9 @@ from synod.local.state import (
     free_ports,
     next_joiner,
 )
+lazy from journal.security.credentials import Credentials
+lazy from journal.security.identity import identity
+lazy from synod.local.identities import provide
 lazy from synod.local.tasks import instance_of
 
 NODES_MAX = 9
@@ -348,9 +351,6 @@ class ClusterPlan:
             # Only a program that creates a cluster with ``endpoints`` of its own can put it on a network.
             is_local = all(host_of(plan.endpoint) == HOST for plan in state.nodes)
             return [] if is_local else ["--tls", "off"]
-        from journal.security.credentials import Credentials
-        from journal.security.identity import identity
-        from synod.local.identities import provide
 
         kind, _, number = name.partition("-")
         folder = self.identity(name)
@@ -368,7 +368,5 @@ class ClusterPlan:
         return ["--identity", str(folder), "--tls", state.tls]
 
     def _provide_operator(self, state: State) -> None:
-        from journal.security.identity import identity
-        from synod.local.identities import provide
 
         provide(self.identity(), identity(state.cluster, "operator", "admin"))

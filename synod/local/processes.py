@@ -14,13 +14,11 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from subprocess import Popen
 
 from journal.util.lazy import dataclass
 from synod.local.started import started
-
-if TYPE_CHECKING:
-    from subprocess import Popen
+lazy from journal.program.pidfd import open_pidfd, send_signal
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +49,6 @@ class ProcessRef:
 
     def signal(self, number: signal.Signals) -> bool:
         """Send a signal to this process and to no other; return False if it is gone."""
-        from journal.program.pidfd import open_pidfd, send_signal  # `synod status` sends none
 
         try:
             descriptor = open_pidfd(self.pid)
@@ -76,7 +73,6 @@ class ProcessRef:
 def _child_class() -> type[Popen[bytes]]:
     """Return a ``Popen`` that does not warn if its process outlives it. Most commands start no process, and
     so need not import ``subprocess``."""
-    from subprocess import Popen
 
     class Child(Popen[bytes]):
         def __del__(self) -> None:

@@ -3,12 +3,10 @@
 import contextlib
 import threading
 from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from synod.local.api import health, trusted_by
-
-if TYPE_CHECKING:
-    from synod.local.cluster import LocalCluster
+lazy from synod.local.cluster import LocalCluster
 
 ASKED_AT_ONCE_MAX = 16
 

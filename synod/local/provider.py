@@ -14,12 +14,25 @@ from collections.abc import Mapping, Sequence
 from itertools import count
 from pathlib import Path
 
+lazy import trio
+
 from journal.errors import JournalError
 from journal.util.files import exists
 from synod.local.cluster import LocalCluster
 from synod.local.kinds import kind_of
 from synod.local.plan import SCHEDULER
 from synod.local.state import LocalClusterError, PoolAgentPlan, State
+lazy from agent.docker.api import DockerAway, DockerError
+lazy from agent.docker.stopping import remove_all
+lazy from agent.host.trees import remove
+lazy from api.auth.policy.teams import Teams
+lazy from cluster.access.admission import GRANTED, grant_key
+lazy from cluster.containers.runtimes import PROCESS, REFUSES_IMAGES, RUNTIME, RUNTIMES
+lazy from journal.client import connect
+lazy from journal.rpc.client.identity import join
+lazy from journal.security.tokens import parse_token
+lazy from synod.admin.users import TABLE
+lazy from synod.local.size import share
 
 LOCAL_MACHINES_MAX = 8
 """Agents that `synod up` starts for all pools together."""
@@ -33,7 +46,6 @@ class LocalProvider(LocalCluster):
     """The four verbs. The caller makes starts and stops take turns, because agents' numbers are reused."""
 
     def describe(self, pool: str) -> str:
-        from cluster.containers.runtimes import PROCESS, REFUSES_IMAGES, RUNTIME, RUNTIMES
 
         state = self._file.read()
         if state.has_identities:
@@ -77,7 +89,6 @@ class LocalProvider(LocalCluster):
                 self._spawn_agent(state, plan)
 
     def stop_machine(self, cluster: str, pool: str, machine: str) -> None:
-        from agent.host.trees import remove
 
         with self._file.changing() as state:
             plan = _plan_of(state, cluster, pool, machine)
@@ -100,11 +111,6 @@ class LocalProvider(LocalCluster):
 
     def _has_team(self, cluster: str) -> bool:
         """Say whether a cluster is named after a team, or after one of its Batch environments."""
-        import trio
-
-        from api.auth.policy.teams import Teams
-        from journal.client import connect
-        from synod.admin.users import TABLE
 
         async def read_owner() -> str:
             teams = Teams()
@@ -116,8 +122,6 @@ class LocalProvider(LocalCluster):
         return bool(trio.run(read_owner))
 
     def _join(self, plan: PoolAgentPlan, token: str) -> None:
-        from journal.rpc.client.identity import join
-        from journal.security.tokens import parse_token
 
         # These take callers without a certificate on either transport.
         endpoints = self.direct_endpoints
@@ -125,10 +129,6 @@ class LocalProvider(LocalCluster):
 
     def _allow_schedulers(self) -> None:
         """Grant them what an operator would. Not before there is a pool: most clusters never have one."""
-        import trio
-
-        from cluster.access.admission import GRANTED, grant_key
-        from journal.client import connect
 
         async def allow() -> None:
             async with connect(self.endpoints, cluster=self.cluster_id, **self.terms) as journal:
@@ -152,8 +152,6 @@ def confining_runtime(cluster: str, runtime: str, *, is_root: bool) -> str:
 
 
 def _remove_containers(socket: Path, instance: str) -> None:
-    from agent.docker.api import DockerAway, DockerError
-    from agent.docker.stopping import remove_all
 
     try:
         remove_all(socket, instance)
@@ -167,7 +165,6 @@ def _size(state: State, pool: str) -> tuple[int, int]:
     """A machine is like the other agents. One for FARGATE is as large as it can be: nobody chose its size."""
     if pool != "FARGATE":
         return state.agent_cpu, state.agent_memory
-    from synod.local.size import share
 
     return share(1)
 

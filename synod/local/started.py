@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+lazy import psutil
+
 from journal.util.files import exists
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -29,7 +31,6 @@ def started(pid: int) -> str | None:
 
 def _started_elsewhere(pid: int) -> str | None:
     """As ``started``, on systems without /proc."""
-    import psutil
 
     try:
         process = psutil.Process(pid)

@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import asdict, field
 from pathlib import Path
+lazy import random
 
 from journal.util.files import is_dir
 from journal.util.lazy import dataclass
@@ -318,7 +319,6 @@ def free_ports(count: int) -> list[int]:
     """Return ``count`` neighbouring ports on which nobody listens now, nor on nodes' other ports above.
 
     They are far from those of the latest calls, and if possible begin where no earlier call's did."""
-    import random  # not for commands that start nothing
 
     rng = random.SystemRandom()
     for avoided in (*[_given] * 100, *[()] * 200):  # where ports are few, one is given again

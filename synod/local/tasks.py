@@ -11,6 +11,10 @@ from agent.supervision.boot_notes import note_stop
 from journal.model.witness import is_same_history
 from journal.util.files import exists
 from synod.local.processes import Children, ProcessRef, wait_ended
+lazy from agent.dns import handover
+lazy from agent.docker.stopping import note_all, stop_all
+lazy from agent.net import engine, port_guard, tunnel
+lazy from agent.net.network import ENDED_S_MAX, clear
 
 TERM_PATIENCE_S = 5.0
 KILL_PATIENCE_S = 10.0
@@ -76,8 +80,6 @@ def note_tasks(agents: Sequence[tuple[Path, str]]) -> None:
         note_stop(str(container))
     for folder, socket in agents:
         if socket and (instance := instance_of(folder)):
-            from agent.docker.stopping import note_all
-
             note_all(Path(socket), instance, folder)
 
 
@@ -100,14 +102,11 @@ def end_tasks(agents: Sequence[tuple[Path, str]], children: Children, term_s: fl
     for folder, socket in agents:
         instance = instance_of(folder)
         if socket and instance:
-            from agent.docker.stopping import stop_all
-
             stop_all(Path(socket), instance, term_s, folder)
 
 
 def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
     """As ``end_tasks``, and remove the tasks' networks and their resolver."""
-    from agent.dns import handover
 
     agents = list(agents)
     end_tasks(agents, children, TERM_PATIENCE_S)
@@ -116,19 +115,12 @@ def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
             handover.dismiss(folder)
         instance = instance_of(folder)
         if instance and exists(folder / "network.json"):
-            from agent.net import tunnel
-            from agent.net.network import ENDED_S_MAX, clear
-
             with contextlib.suppress(OSError):  # it is not root's, so nothing was made
                 tunnel.remove(instance, folder)
                 clear(instance, ENDED_S_MAX)
         if instance and exists(folder / "port-guard.json"):
-            from agent.net import port_guard
-
             with contextlib.suppress(OSError):
                 port_guard.clear(instance, folder)
         if instance and exists(folder / "docker-rules.json"):
-            from agent.net import engine
-
             with contextlib.suppress(OSError):
                 engine.clear(instance)

@@ -17,6 +17,8 @@ from journal.util.files import exists
 from synod.machine import roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import EDGE, SERVER, WORKER, Machine
+lazy from agent.net.port_guard import why_no_firewall
+lazy from agent.net.tunnel import why_unavailable
 
 ALWAYS, AUTO = "always", "auto"
 MODES = (AUTO, ALWAYS, "off")
@@ -118,8 +120,6 @@ def _require_worker_beside_edge(machine: Machine) -> None:
 
 
 def _require_tunnel(machine: Machine) -> None:
-    from agent.net.port_guard import why_no_firewall
-    from agent.net.tunnel import why_unavailable
 
     if WORKER not in machine.roles:
         return

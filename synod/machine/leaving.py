@@ -5,6 +5,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+lazy import trio
+
 from balancer.haproxy import Haproxy
 from balancer.main import release
 from cluster.feed import follow
@@ -30,6 +32,12 @@ from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.host import DOCKER_SOCKET
 from synod.machine.managers import TEND, Manager
 from synod.machine.plan import EDGE, SERVER, WORKER, Machine
+lazy from agent.dns.listening import remove_routes
+lazy from agent.docker.api import DockerApi, DockerAway, DockerError
+lazy from agent.docker.stopping import remove_all
+lazy from agent.host.folder import FolderError, read_identity
+lazy from agent.volumes.engine import EngineStore
+lazy from agent.volumes.store import VolumeError
 
 ASK_S = 5.0
 
@@ -213,8 +221,6 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
     if engine and (instance := instance_of(folder.path / "agent")):
         _remove_containers(instance, _cluster_of(folder))
     if WORKER in machine.roles:
-        from agent.dns.listening import remove_routes
-
         with suppress(OSError):  # they do no harm, and end with the next boot
             remove_routes()
     kept = folder.path / time.strftime("left-%Y%m%d-%H%M%S")
@@ -234,11 +240,6 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
 
 def docker_volumes(folder: MachineFolder) -> list[str]:
     """Return the volumes of this machine's tasks that Docker has; none if it cannot be asked."""
-    import trio
-
-    from agent.docker.api import DockerApi, DockerError
-    from agent.volumes.engine import EngineStore
-    from agent.volumes.store import VolumeError
 
     async def claimed() -> list[str]:
         async with DockerApi(DOCKER_SOCKET) as api:
@@ -252,7 +253,6 @@ def docker_volumes(folder: MachineFolder) -> list[str]:
 
 def _cluster_of(folder: MachineFolder) -> str:
     """Return the ECS cluster of this machine's agent; "" if it has never run."""
-    from agent.host.folder import FolderError, read_identity
 
     with suppress(FolderError):
         if identity := read_identity(folder.path / "agent"):
@@ -261,8 +261,6 @@ def _cluster_of(folder: MachineFolder) -> str:
 
 
 def _remove_containers(instance: str, cluster: str) -> None:
-    from agent.docker.api import DockerAway, DockerError
-    from agent.docker.stopping import remove_all
 
     try:
         remove_all(DOCKER_SOCKET, instance, cluster)

@@ -18,6 +18,8 @@ from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import SAY_S, TEND, Manager
 from synod.machine.plan import NODE_PORT, PROBE_PORTS, SERVER, Machine, options_of
 from synod.machine.voters import tolerance
+lazy from journal.rpc.client.identity import refresh
+lazy from journal.security.lifetime import RENEWED_AT
 
 READY_S = 600.0
 """A new node may have much to copy."""
@@ -131,8 +133,6 @@ def look_after(folder: MachineFolder) -> tuple[NodeMember, ...]:
 
 def renew_operator(folder: MachineFolder) -> None:
     """Keep a server's operator valid, and have it follow a rotation of the CA: no process of its own does."""
-    from journal.rpc.client.identity import refresh
-    from journal.security.lifetime import RENEWED_AT
 
     own = Credentials(folder.identity("operator"))
     refresh(own, folder.endpoints(), is_due=own.life.passed(time.time()) > RENEWED_AT[0])

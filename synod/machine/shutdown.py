@@ -11,6 +11,9 @@ from pathlib import Path
 
 from synod.local.processes import Children
 from synod.local.tasks import end_tasks
+lazy from agent.docker.api import DockerError
+lazy from agent.host.boots import shutdown_at
+lazy from agent.supervision.boot_notes import this_boot
 
 UNIT = "synod-agent.shutdown.service"
 """Named so that it is removed with the agent's units."""
@@ -32,9 +35,6 @@ UNIT_STOP_S = 120
 
 def main(folder: str, engine: str = "") -> None:
     """Stop the tasks of the agent with this directory and Docker socket, if the machine is going down."""
-    from agent.docker.api import DockerError
-    from agent.host.boots import shutdown_at
-    from agent.supervision.boot_notes import this_boot
 
     if shutdown_at(Path(folder), this_boot()) is not None:
         try:

@@ -5,13 +5,13 @@ registered once.
 """
 
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING
+lazy import os
+lazy import shlex
 
 import pytest
 
-if TYPE_CHECKING:
-    from synod.testing.cluster import Cluster
-    from synod.testing.sim.seeds import Simulator
+lazy from synod.testing.cluster import Cluster, plan
+lazy from synod.testing.sim.seeds import Simulator
 
 PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod")
 _CLUSTER = pytest.StashKey["Cluster"]()
@@ -43,7 +43,6 @@ def synod_cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
     """A cluster of real nodes to kill, pause and partition. Its history is checked when the test ends."""
-    from synod.testing.cluster import Cluster, plan
 
     size = _size(request)
     folder = tmp_path_factory.mktemp("synod")
@@ -77,7 +76,6 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
 
 
 def _command(item: pytest.Item) -> str:
-    import shlex
 
     return shlex.join(["pytest", item.nodeid])
 
@@ -85,10 +83,6 @@ def _command(item: pytest.Item) -> str:
 @pytest.fixture
 def synod_sim(request: pytest.FixtureRequest) -> Simulator:
     """A function that runs a trio scenario in the deterministic simulator, over many seeds."""
-    import os
-    import shlex
-
-    from synod.testing.sim.seeds import Simulator
 
     size = _size(request)
     if size.get("agents"):

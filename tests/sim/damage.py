@@ -5,7 +5,6 @@ is saved (``Host.earlier_accepted``) for the checker that counts how many disks 
 """
 
 import random
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -34,10 +33,8 @@ from journal.storage.records import (
     TRIMMED,
     family_end,
 )
-
-if TYPE_CHECKING:
-    from synod.testing.sim.host import Host
-    from tests.sim.world import World
+lazy from synod.testing.sim.host import Host
+lazy from tests.sim.world import World
 
 PARTNERS = {
     ACCEPTED: IDENTIFIER,

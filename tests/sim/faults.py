@@ -5,7 +5,6 @@ and list it in ``KINDS``. The fault must end by itself or be repaired by ``World
 """
 
 import random
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -40,10 +39,7 @@ from synod.testing.sim.faults import (
 from tests.sim.damage import damage, put_back, wipe
 from tests.sim.full_disks import fill_disks
 from tests.sim.members import operate
-
-if TYPE_CHECKING:
-    from tests.sim.world import World
-
+lazy from tests.sim.world import World
 
 DROPPED_TYPES: tuple[tuple[type, ...], ...] = (
     (Accepted,),  # values are accepted, but the leader never finds out

@@ -2,15 +2,12 @@
 
 from contextlib import suppress
 from itertools import pairwise
-from typing import TYPE_CHECKING
 
 from journal.entries import NOOP
 from journal.paxos.changes import changed
 from journal.types import Ballot
-
-if TYPE_CHECKING:
-    from synod.testing.sim.machine import Life
-    from tests.sim.world import World
+lazy from synod.testing.sim.machine import Life
+lazy from tests.sim.world import World
 
 
 class Finality:

@@ -4,7 +4,6 @@ When disks fill among other faults (``faults.full_disk``), only safety and progr
 """
 
 import random
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -13,10 +12,8 @@ from journal.offers import Delete, Offer, Put
 from synod.history.client import RecordingClient
 from tests.sim.options import FAULTS
 from tests.sim.workload import connect_client
-
-if TYPE_CHECKING:
-    from synod.testing.sim.host import Host
-    from tests.sim.world import World
+lazy from synod.testing.sim.host import Host
+lazy from tests.sim.world import World
 
 NOTICE_S = 1.5
 """Time for a node to notice a full disk; it checks every second."""

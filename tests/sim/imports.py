@@ -1,7 +1,5 @@
 """Bulk imports over bandwidth-limited links, and checks of their cost."""
 
-from typing import TYPE_CHECKING
-
 import trio
 
 from journal.client import connect
@@ -9,10 +7,8 @@ from journal.client.send_window import SendWindow
 from journal.offers import Offer, Put
 from synod.history.client import RecordingClient
 from synod.testing.sim.edge import BALANCER, SimConnector
-
-if TYPE_CHECKING:
-    from tests.sim.options import Options
-    from tests.sim.world import World
+lazy from tests.sim.options import Options
+lazy from tests.sim.world import World
 
 IMPORTER, BYSTANDER = -2000, -2001
 """The simulated network addresses of the importing client, and of one that makes small writes meanwhile."""

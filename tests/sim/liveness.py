@@ -5,15 +5,12 @@ TigerBeetle's: healing everything hides each bug that a restart or a restored li
 """
 
 import random
-from typing import TYPE_CHECKING
 
 from synod.testing.sim.faults import leader_of
 from tests.sim import members
 from tests.sim.faults import DROPPED_TYPES
-
-if TYPE_CHECKING:
-    from synod.testing.sim.host import Host
-    from tests.sim.world import World
+lazy from synod.testing.sim.host import Host
+lazy from tests.sim.world import World
 
 RULE = "a healthy majority commits"
 LASTING = ("down", "paused", "hung disk", "hung disk", "slow disk", "full disk", "cut", "cut", "picky")

@@ -5,17 +5,15 @@ between its real ones. Each uses up a turn, advances the clock that ``Folding`` 
 next turn by the same amount.
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from journal.errors import JournalError
 from journal.node.fold.folding import STEPS_DIVISOR
 from journal.space import Folded
 from journal.space.work import Steps
 from journal.types import Slot
-
-if TYPE_CHECKING:
-    from synod.testing.sim.machine import Life
-    from tests.sim.world import World
+lazy from synod.testing.sim.machine import Life
+lazy from tests.sim.world import World
 
 RULE = "nothing of a slot shows until all of it is folded"
 BULK_KEYS = [b"bulk/%d" % number for number in range(4)]

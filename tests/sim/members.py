@@ -7,7 +7,6 @@ A removed node is shut down immediately, later, or never; if it keeps running it
 """
 
 import random
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -20,9 +19,7 @@ from synod.testing.sim.faults import leader_of
 from synod.testing.sim.host import Host
 from synod.testing.sim.settings import endpoint
 from tests.sim.workload import connect_client
-
-if TYPE_CHECKING:
-    from tests.sim.world import World
+lazy from tests.sim.world import World
 
 OPERATOR = -1000
 """The operator's address in the simulated network."""

@@ -2,10 +2,8 @@
 
 import random
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from tests.sim.options import Options
+lazy from tests.sim.options import Options
 
 DRAWN = ("lock", "quiet", "leases", "one_shots", "etcd", "long_folds", "queue", "transactions")
 SHARE, FLEET_SHARE = 0.2, 0.02

@@ -1,15 +1,11 @@
 """The nodes' configuration in a run: limits that are small enough for a few clients to reach."""
 
-from typing import TYPE_CHECKING
-
 from journal.limits import Limits
 from journal.node import NodeConfig
 from journal.paxos.config import PaxosConfig
 from journal.types import NodeId
 from synod.testing.sim.settings import endpoint
-
-if TYPE_CHECKING:
-    from tests.sim.options import Options
+lazy from tests.sim.options import Options
 
 
 def limits_of(options: Options) -> Limits:

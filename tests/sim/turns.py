@@ -8,7 +8,7 @@ a violation. The last unit may exceed the budget, because an entry or a message 
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from journal.entries import KIND_OFFERS, kind_of
 from journal.errors import JournalError
@@ -16,12 +16,10 @@ from journal.intake.fair_queue import FairQueue
 from journal.offer_parts import KIND, LABEL, MUTATIONS, OFFERS
 from journal.offers import LEASE_REVOKE
 from journal.space.work import OPERATION, UNKNOWN, Steps, work_of
-
-if TYPE_CHECKING:
-    from journal.node import Node
-    from journal.space import Folded
-    from synod.testing.sim.machine import Life
-    from tests.sim.world import World
+lazy from journal.node import Node
+lazy from journal.space import Folded
+lazy from synod.testing.sim.machine import Life
+lazy from tests.sim.world import World
 
 RULE = "no turn of a node grows with what waits for it"
 

@@ -9,7 +9,7 @@ end, by ``synod.history``.
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from unittest.mock import patch
 
 import msgpack
@@ -37,12 +37,10 @@ from synod.testing.sim.world import membership_of
 from tests.sim.long_folds import LongFolds
 from tests.sim.scenario_options import scenarios_of
 from tests.sim.turns import TurnBudgetChecker, congest, set_small_budgets
-
-if TYPE_CHECKING:
-    from journal.node import Node
-    from synod.testing.sim.host import Host
-    from synod.testing.sim.machine import Life
-    from tests.sim.world import World
+lazy from journal.node import Node
+lazy from synod.testing.sim.host import Host
+lazy from synod.testing.sim.machine import Life
+lazy from tests.sim.world import World
 
 MEASURE_S = 0.1
 _BALLOT_BYTES = 12

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any, NoReturn
 
+lazy from cbor2 import CBORDecodeError, CBORTag, dumps, loads, undefined
+
 from api.aws.errors import ApiError, malformed
 from api.aws.model import Model, Operation
 from api.aws.protocols.base import Protocol
@@ -25,13 +27,11 @@ class Cbor(Protocol):
         return load(request.body)
 
     def answer(self, model: Model, operation: Operation, value: Mapping[str, Any], request_id: str) -> Reply:
-        from cbor2 import dumps
 
         body = b"" if operation.output is None else dumps(_typed(operation.output, value))
         return Reply(body, 200, CONTENT_TYPE, {HEADER: NAME})
 
     def failure(self, model: Model | None, error: ApiError, request_id: str) -> Reply:
-        from cbor2 import dumps
 
         name, headers = in_query_mode(model, error)
         shape_id = f"com.amazonaws.{model.name}#{name}" if model else name
@@ -41,7 +41,6 @@ class Cbor(Protocol):
 
 def load(body: bytes) -> dict[str, Any]:
     """Return the map of a body; an empty body is an empty map. Raises ``ApiError``."""
-    from cbor2 import CBORDecodeError, loads
 
     if not body:
         return {}
@@ -74,7 +73,6 @@ def _refuse_tag(_value: object, _immutable: bool) -> NoReturn:
 
 def _plain(value: Any) -> Any:
     """Return what a handler gets for a decoded value. Raises ``ApiError``."""
-    from cbor2 import undefined
 
     if value is None or isinstance(value, (str, int, float, bytes)):
         return value
@@ -99,8 +97,6 @@ def _typed(shape: Any, value: Any) -> Any:
         case "map":
             return {key: _typed(shape.value, item) for key, item in value.items()}
         case "timestamp":
-            from cbor2 import CBORTag
-
             return CBORTag(TIME_TAG, round(float(value), 3))
         case "double" | "float":
             return float(value)

@@ -10,15 +10,13 @@ the whole slot. The tail then reads the commits and filters them individually.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from journal.commits import Interest
 from journal.offer_parts import KEY, KIND, MUTATIONS, OFFERS
 from journal.offers import PUT
 from journal.types import Revision
-
-if TYPE_CHECKING:
-    from journal.space import Folded
+lazy from journal.space import Folded
 
 Ranges = Sequence[tuple[bytes, bytes]]
 """Half-open key ranges that do not overlap. An empty end means no end."""

@@ -6,9 +6,10 @@ grpcio and TLS are imported only if they are used; those imports would take most
 import socket
 import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.message import DecodeError, Message
+lazy import grpc
 
 from journal.connection import NotSent
 from journal.errors import Unavailable
@@ -17,10 +18,9 @@ from journal.rpc.http2.client import Failure, Http2Client, headers_of, transfer_
 from journal.rpc.methods import Method
 from journal.util.endpoints import address_of
 from journal.util.transports import calls_use_grpcio
-
-if TYPE_CHECKING:
-    from journal.rpc.http2.tls import ClientTlsSession
-    from journal.security.access import Access
+lazy from journal.rpc.grpcio_tls import client_files, open_channel
+lazy from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
+lazy from journal.security.access import Access
 
 _READ_BYTES = 256 * 1024
 
@@ -57,9 +57,6 @@ def _ask_by_grpcio(
     timeout_s: float,
     access: Access | None,
 ) -> Any:
-    import grpc
-
-    from journal.rpc.grpcio_tls import client_files, open_channel
 
     with open_channel(grpc, endpoint, client_files(access)) as channel:
         call = channel.unary_unary(method.path, response_deserializer=method.decode_reply)
@@ -157,7 +154,6 @@ def blocking_tls(endpoint: str, deadline: float, access: Access) -> BlockingConn
 
     Raises ``OSError``, ``NotSent`` and ``NotTrusted``.
     """
-    from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
 
     session = ClientTlsSession(access.credentials, endpoint)
     sock = socket.create_connection(address_of(endpoint), left_s(deadline))

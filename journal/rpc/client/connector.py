@@ -1,14 +1,13 @@
 """Creates a connector for the transport of this process, and imports only that transport."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from journal.connection import Connector
 from journal.security.access import find_access
 from journal.util.transports import calls_use_grpcio
-
-if TYPE_CHECKING:
-    from journal.security.credentials import Credentials
+lazy from journal.rpc.client.connection import GrpcConnector
+lazy from journal.rpc.client.http2_connection import Http2Connector
+lazy from journal.security.credentials import Credentials
 
 
 def new_connector(
@@ -26,9 +25,6 @@ def new_connector(
     """
     access = find_access(identity, tls)
     if not may_fork and calls_use_grpcio(access.tls if access else "off"):
-        from journal.rpc.client.connection import GrpcConnector
-
         return GrpcConnector(cluster, access)
-    from journal.rpc.client.http2_connection import Http2Connector
 
     return Http2Connector(access, cluster, is_deferrable=is_quiet)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from google.protobuf.message import Message
+lazy from cryptography.hazmat.primitives import serialization
 
 from journal.connection import NotSent, NotTrusted
 from journal.errors import InvalidRequest, JournalError, NotLeader, PermissionDenied, Unavailable
@@ -169,7 +170,6 @@ def _write(folder: Path, private: bytes, granted: pb.Granted) -> None:
 
 def _joining_key(path: Path) -> tuple[bytes, bytes]:
     """Return the private and public key to join with, reusing those of an interrupted attempt."""
-    from cryptography.hazmat.primitives import serialization
 
     if not exists(path):
         private, public = new_key()

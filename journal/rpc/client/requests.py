@@ -6,7 +6,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -26,9 +26,9 @@ from journal.rpc.pb import admin_pb2, vault_pb2
 from journal.rpc.pb import journal_pb2 as pb
 from journal.status import Activity, Conflict, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
-
-if TYPE_CHECKING:
-    from journal.snapshots.serve import SnapshotPart
+lazy from journal.snapshots.format import Header
+lazy from journal.snapshots.records import Trailer
+lazy from journal.snapshots.serve import SnapshotPart
 
 BATCH_BYTES_MAX = CLIENT_MESSAGE_BYTES_MAX - 1024
 _LEVELS = {
@@ -215,10 +215,6 @@ class Requests(ABC):
         return reply.chain or None
 
     async def read_snapshot(self, view: int, after: bytes) -> SnapshotPart:
-        # Imported lazily, since few programs read snapshots.
-        from journal.snapshots.format import Header
-        from journal.snapshots.records import Trailer
-        from journal.snapshots.serve import SnapshotPart
 
         request = admin_pb2.ReadSnapshotRequest(view=view, after=after)
         reply: admin_pb2.ReadSnapshotReply = await self._call(methods.READ_SNAPSHOT, request)

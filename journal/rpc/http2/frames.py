@@ -4,6 +4,7 @@ import binascii
 from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
 from struct import Struct
+lazy from urllib.parse import unquote
 
 from hpack import Encoder, NeverIndexedHeaderTuple
 
@@ -286,7 +287,6 @@ def percent_decoded(text: str) -> str:
     """Decode a ``grpc-message``, leaving invalid escapes as they are."""
     if "%" not in text:
         return text
-    from urllib.parse import unquote  # imported late: only a failed call needs it
 
     return unquote(text, errors="replace")
 

@@ -4,16 +4,13 @@ import logging
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import trio
 
 from journal.connection import Deferred, NotTrusted
 from journal.rpc.channels import enable_keepalive
 from journal.rpc.http2.client import Http2Client, transfer_s
-
-if TYPE_CHECKING:
-    from journal.rpc.http2.tls import ClientTlsSession
+lazy from journal.rpc.http2.tls import ClientTlsSession
 
 _READ_BYTES, _BULK_READ_BYTES = 64 * 1024, 256 * 1024
 """Python allocates the full size for each read, and glibc may serve the larger one by three system calls and

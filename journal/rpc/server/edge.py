@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import fields
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import grpc.aio
 from structlog.typing import FilteringBoundLogger
@@ -37,10 +37,7 @@ from journal.security.policy import Caller
 from journal.status import Counters
 from journal.types import Revision
 from journal.util.lazy import dataclass
-
-if TYPE_CHECKING:
-    from journal.node import Node
-
+lazy from journal.node import Node
 
 Guard = Callable[[Caller, Method, Any], None]
 """Authorizes a decoded request before it is served. Raises ``PermissionDenied``."""

@@ -6,16 +6,13 @@ an encoding can be cut, one that starts within a cached run takes the rest of it
 """
 
 from collections.abc import Hashable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from journal.types import Revision
 from journal.util.lru import LruCache
-
-if TYPE_CHECKING:
-    from journal.node.fold.tails import TailChunk, TailHub
-    from journal.node.fold.watches import Watch
-    from journal.space import Space
-
+lazy from journal.node.fold.tails import TailChunk, TailHub
+lazy from journal.node.fold.watches import Watch
+lazy from journal.space import Space
 
 RUN_BYTES: Final = 256 * 1024
 """The commits that a reader takes at once. Its first run is not shared with those that start elsewhere."""

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from grpc_health.v1 import health_pb2  # type: ignore[import-untyped]
 from structlog.typing import FilteringBoundLogger
@@ -52,9 +51,7 @@ from journal.security.policy import Caller
 from journal.security.registrar import Registrar
 from journal.util.endpoints import host_of, host_port
 from journal.util.transports import GRPCIO
-
-if TYPE_CHECKING:
-    from journal.node import Node
+lazy from journal.node import Node
 
 _SERVING = health_pb2.HealthCheckResponse.SERVING
 _NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING

@@ -11,11 +11,9 @@ from enum import Enum, auto
 from itertools import cycle
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-if TYPE_CHECKING:
-    from journal.node.fold.tails import TailHub
-
+lazy from journal.node.fold.tails import TailHub
 
 CURRENT_SLICE_S: Final = 0.025
 CATCH_UP_SLICE_S: Final = 0.01

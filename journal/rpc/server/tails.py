@@ -14,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgpack
 
@@ -27,12 +27,10 @@ from journal.rpc.server.edge import Edge, Writer
 from journal.rpc.server.runs import Run, Runs
 from journal.rpc.server.tail_encoding import CHANGE_BYTES, fitting, typed_changes, typed_commits
 from journal.types import Revision
-
-if TYPE_CHECKING:
-    from journal.commits import Change, Commit
-    from journal.node.fold.tails import TailChunk
-    from journal.node.fold.watches import Watch
-    from journal.rpc.server.shares import Share
+lazy from journal.commits import Change, Commit
+lazy from journal.node.fold.tails import TailChunk
+lazy from journal.node.fold.watches import Watch
+lazy from journal.rpc.server.shares import Share
 
 PREFIXES_MAX = 1_000
 PROGRESS_MS_MIN = 100

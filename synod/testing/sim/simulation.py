@@ -5,7 +5,7 @@ import itertools
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -23,10 +23,9 @@ from synod.testing.sim.observer import Observer
 from synod.testing.sim.recorder import MemoryRecorder
 from synod.testing.sim.settings import Settings
 from synod.testing.sim.world import World
-
-if TYPE_CHECKING:
-    from schedulers.sdk import Scheduler
-
+lazy from cluster import keys, offers, records
+lazy from cluster.feed import follow
+lazy from schedulers.sdk import Scheduler
 
 EPOCH_S = 1_800_000_000
 """The schedulers' wall clock at the start of a run."""
@@ -133,8 +132,6 @@ class Simulation:
     @asynccontextmanager
     async def open_scheduler(self, name: str, journal: Journal) -> AsyncIterator[Scheduler]:
         """Like ``schedulers.sdk.open_scheduler``, on a client's journal, virtual time and seeded ids."""
-        from cluster.feed import follow
-        from schedulers.sdk import Scheduler
 
         rng = self._world.rng(f"scheduler/{next(self._numbers)}")
         async with follow(journal, lazy=True) as feed:
@@ -144,7 +141,6 @@ class Simulation:
         self, name: str, *, cpu: int = 1024, memory: int = 1024, attributes: Mapping[str, str] | None = None
     ) -> None:
         """Register a connected instance in the default cluster. It has no agent: its tasks stay PENDING."""
-        from cluster import keys, offers, records
 
         cluster = keys.DEFAULT_CLUSTER
         if await self.journal.get(keys.cluster(cluster)) is None:
