@@ -12,7 +12,7 @@ from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod", "scripts")
+PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "synod", "scripts")
 
 
 def circles(imports: Mapping[str, set[str]]) -> Iterator[list[str]]:

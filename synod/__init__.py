@@ -1,7 +1,9 @@
-"""The command line, and the local cluster that it starts.
+"""The command line, the API process, and the tools that test a cluster.
 
-* ``cli``: the commands, each in a module named after what it is about. ``admin``: what they do to a
-  running cluster.
+* ``cli``: the commands, each in a module named after what it is about.
+* ``commands``: their operations on tasks, services and jobs. ``admin``: those on the journal itself.
+* ``server``: the API process. ``api``: the AWS services, other APIs and the console that it serves.
+* ``apply``: plans what files ask for. ``compose`` translates Compose files, and ``files`` reads any file.
 * ``local``: a whole cluster on this machine, of real processes. ``synod up``, the chaos tests, the
   benchmark and the demo stand on it.
 * ``machine``: one machine of a cluster of several, from joining it to leaving it.

@@ -1,4 +1,4 @@
-"""Replaces a lost copy of results when the API asks (``api.bundles.upkeep``), and a damaged one at once.
+"""Replaces a lost copy of results when ``synod.api.bundles.upkeep`` asks, and a damaged one at once.
 
 A record of ``Kind.RESULTS`` stands for a step's outputs that one machine saved and passed to one other.
 """

@@ -1,7 +1,7 @@
 """Counts the stored lines of a group that match its metric filters, from a cursor on.
 
 Agents do the matching, so no line crosses the network for it. They remember nothing: the API
-(``api.logs.counter``) sends the cursor, and commits the new one together with the counts.
+(``synod.api.logs.counter``) sends the cursor, and commits the new one together with the counts.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

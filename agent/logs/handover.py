@@ -1,4 +1,4 @@
-"""An agent's side of moving logs off a machine; ``api.logs.handover`` drives it.
+"""An agent's side of moving logs off a machine; ``synod.api.logs.handover`` drives it.
 
 A log is named by ``task`` and ``container``, and by its task's ``cluster`` once it has been moved.
 

@@ -1,6 +1,6 @@
 """A job as a command submits it: its task definitions are not registered yet. PURE.
 
-``synod.jobs`` makes one of a file, and ``api.commands.submission`` turns it into a ``Job`` and definitions.
+``synod.jobs`` makes one of a file, and ``synod.commands.submission`` turns it into a ``Job`` and definitions.
 """
 
 from collections.abc import Mapping

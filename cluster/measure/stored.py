@@ -1,4 +1,4 @@
-"""The source of users' own metrics, which it reads from the journal. ``api.cloudwatch.store`` writes them."""
+"""Reads users' own metrics from the journal. ``synod.api.cloudwatch.store`` writes them."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Message queues in the journal, which ``api.sqs`` serves. PURE.
+"""Message queues in the journal, which ``synod.api.sqs`` serves. PURE.
 
 ``records`` has the keys and what they hold, ``offers`` every change, ``backlog`` which message is next.
 

@@ -44,7 +44,7 @@ class Project(Record):
     earlier: tuple[ProjectMember, ...] = ()
     """The release to roll back to."""
     releases: tuple[ProjectRelease, ...] = ()
-    """Those that can be returned to, by ascending number. Read them with ``api.apply.history.numbered``."""
+    """Those that can be returned to, by ascending number. Read them with ``synod.apply.history.numbered``."""
     present: ProjectRelease | None = None
     """Without its members, which may yet change."""
     last_number: int = 0

@@ -246,7 +246,7 @@ class Service(Record):
     """Not ECS's. No task starts until those have stopped: see ``schedulers.service.preparing``."""
     outgoing: Mapping[str, str] = empty_map()
     """Not ECS's. By host, a target group that its route is leaving. Until then the present tasks stay, even
-    if the service has left its project: see ``api.apply.routes``."""
+    if the service has left its project: see ``synod.apply.routes``."""
 
     @property
     def primary(self) -> Deployment | None:

@@ -10,11 +10,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
 
-from api.auth.policy.charging import Payer
-from api.mesos import answers, launches, registration
-from api.mesos.outbox import Outboxes
-from api.mesos.programs import Defaults
-from api.mesos.wire import Json, Message, value_of
 from cluster import offers
 from cluster.offers import frameworks
 from cluster.records import PlacementStrategy, task_of
@@ -26,6 +21,11 @@ from schedulers.placement import Plan, Request, need_of, place
 from scripts.omega.workload import CORE_CPU, CORE_MIB, SERVICES, TASK_DECISION_S, Job
 from scripts.omega.world import CLUSTER, World
 from scripts.replay.virtual import GRACE_S, Copy
+from synod.api.auth.policy.charging import Payer
+from synod.api.mesos import answers, launches, registration
+from synod.api.mesos.outbox import Outboxes
+from synod.api.mesos.programs import Defaults
+from synod.api.mesos.wire import Json, Message, value_of
 
 RETRY_S = 1.0
 """When a scheduler that has found no room looks again."""

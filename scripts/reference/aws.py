@@ -6,11 +6,11 @@ from typing import Any
 
 from botocore.loaders import Loader
 
-from api.aws.model import load
-from api.aws.parameters import Declared, Exemption, declared_by, members_of
-from api.core.calls import Service
-from api.services import SERVICES
 from cluster.records.protections import Protection
+from synod.api.aws.model import load
+from synod.api.aws.parameters import Declared, Exemption, declared_by, members_of
+from synod.api.core.calls import Service
+from synod.server.services import SERVICES
 
 INTRODUCTION = """# AWS services
 

@@ -55,7 +55,7 @@ PROGRAMS = {
     "every other process": ("journal/program/monitoring.py",),
     "a scheduler or the API": ("cluster/reports/metrics.py", "cluster/controller/metrics.py"),
     "a scheduler": ("schedulers/metrics.py",),
-    "the API": ("api/metrics.py", "api/events/dispatcher.py"),
+    "the API": ("synod/server/metrics.py", "synod/api/events/dispatcher.py"),
     "a balancer": ("balancer/metrics.py",),
     "an agent": ("agent/serve/metrics.py",),
 }
@@ -75,7 +75,7 @@ LIMITS = (
         "Limits",
     ),
     ("Connections and streams of a node", "", "journal/rpc/server/edge.py", "EdgeLimits"),
-    ("The AWS API", "", "api/core/settings.py", "ApiSettings"),
+    ("The AWS API", "", "synod/api/core/settings.py", "ApiSettings"),
 )
 """A table's title, introduction, file and class; without a class: the constants of the file."""
 

@@ -7,10 +7,10 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from api.auth.policy.principals import KEY_PREFIX
 from journal.security.credentials import TRUSTED, Credentials
 from journal.security.keyring import Keyring
 from journal.util.files import exists, is_file, write_atomically
+from synod.api.auth.policy.principals import KEY_PREFIX
 
 _NAME = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
 

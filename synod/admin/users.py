@@ -5,15 +5,15 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
-from api.auth.policy import principals as users
-from api.auth.policy.principals import KEYS_MAX, AccessKey, Attached, User
-from api.auth.policy.teams import overlap
 from cluster.ops import ClusterError, near
 from cluster.secrets.task_keys import USERS
 from cluster.update import Table, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.offers import prefix_range
+from synod.api.auth.policy import principals as users
+from synod.api.auth.policy.principals import KEYS_MAX, AccessKey, Attached, User
+from synod.api.auth.policy.teams import overlap
 
 TABLE = Table(User, users.user_key, USERS, unreadable=User())
 """Users and roles. One whose record cannot be decoded has no permissions, as in the API."""

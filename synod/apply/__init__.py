@@ -1,8 +1,15 @@
-"""Interprets the files of ``synod apply``, once ``api.files`` has read them, and plans the changes.
+"""Plans the changes that bring the cluster to the state that files describe.
 
-* ``files``: which task definitions and services a file describes.
-* ``projects``: which Compose files belong together; ``api.compose`` reads them.
-* ``plan``: what is to be done, given what is there; ``api.apply`` compares.
+In the command, ``synod.cli.apply``:
 
-The command ``synod.cli.apply`` reads the files, asks the API, and does what was planned.
+* ``files``: which task definitions and services a file describes. ``plan``: what is to be done for them.
+* ``compose_files``: which Compose files belong together. ``build``: builds their images.
+
+Wherever the operation runs:
+
+* ``steps``: for one task definition or service; ``difference`` finds it.
+* ``project``: for a Compose project, as one offer; ``adoption`` recognizes those of 0.2.0.
+  Its stages ``members``, ``parameters``, ``routes`` and ``record`` share a ``draft``.
+* ``rehearsal``: ECS's operations, run on a copy of the state.
+* ``trials``: what machines prepare before an offer that stops tasks.
 """

@@ -23,9 +23,9 @@ from agent.store import transfer
 from agent.store.manifest import Entry, Manifest
 from agent.volumes.archive import piped
 from agent.volumes.store import Send
-from api.compose.builds import Build
 from cluster.containers.images import BUILT, COPIES, built_name, content_digest
 from journal.util.text import printable
+from synod.compose.builds import Build
 
 CALL_S_MAX = 60.0
 

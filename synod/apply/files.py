@@ -12,22 +12,22 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
-from api.apply.steps import Service, name_of, settled
-from api.aws import model, shapes
-from api.aws.errors import ApiError
-from api.compose.load import File
-from api.compose.load.forms import TAGS, untagged
-from api.ecs.definitions import CONTAINERS_MAX
-from api.ecs.errors import invalid
-from api.ecs.expressions import check_constraint
-from api.files.json_text import InputInvalid
-from api.files.read import read
-from api.files.shape import Unfit, as_map, integer, join, said, structure, text, unknown
 from cluster.codec import RecordInvalid
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
 from journal.util.lazy import dataclass
 from journal.util.text import printable
-from synod.apply.projects import ComposeFile
+from synod.api.aws import model, shapes
+from synod.api.aws.errors import ApiError
+from synod.api.ecs.definitions import CONTAINERS_MAX
+from synod.api.ecs.errors import invalid
+from synod.api.ecs.expressions import check_constraint
+from synod.apply.compose_files import ComposeFile
+from synod.apply.steps import Service, name_of, settled
+from synod.compose.load import File
+from synod.compose.load.forms import TAGS, untagged
+from synod.files.json_text import InputInvalid
+from synod.files.read import read
+from synod.files.shape import Unfit, as_map, integer, join, said, structure, text, unknown
 
 UNDERSTOOD = (
     "a task definition (containerDefinitions), a service (serviceName), a Marathon app or group (id)"

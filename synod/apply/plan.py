@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Any
 
-from api.apply.steps import PlanInvalid, Step, definition_step, revision_of, service_step
 from journal.util.lazy import dataclass
 from synod.apply.files import Described
+from synod.apply.steps import PlanInvalid, Step, definition_step, revision_of, service_step
 
 
 @dataclass(frozen=True, slots=True)

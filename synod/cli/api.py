@@ -5,13 +5,13 @@ from typing import Any
 
 import click
 
-from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT, ApiSettings
 from journal.security.access import TLS_CHOICES
+from synod.api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT, ApiSettings
 from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
 from synod.cli.joining import is_open_by_name, join, join_token_option
 from synod.cli.options import FILE, Duration, InSeconds, Number, examples, option, options, program_options
-lazy from api.main import ApiOptions, run
+lazy from synod.server.main import ApiOptions, run
 
 arn_options = options(
     option(

@@ -12,18 +12,15 @@ import click
 from botocore import xform_name
 from botocore.exceptions import BotoCoreError, ClientError
 
-from api.apply.difference import changes as differences
-from api.apply.steps import CREATE, KEEP, UPDATE, Step
-from api.aws.errors import DENIED
-from api.commands import SERVICE
-from api.files.json_text import InputInvalid
-from api.files.read import FILE_BYTES_MAX
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.records.preparations import NOT_PREPARED
 from journal.security.access import IDENTITY_VARIABLE
 from journal.util.text import printable
+from synod.api.aws.errors import DENIED
+from synod.apply.difference import changes as differences
 from synod.apply.files import Described, describe, together
 from synod.apply.plan import There, needed, plan
+from synod.apply.steps import CREATE, KEEP, UPDATE, Step
 from synod.cli import compose
 from synod.cli.api_client import KeyTarget, api_client, api_target
 from synod.cli.apply_report import UNCHANGED, Report, show_log
@@ -40,6 +37,9 @@ from synod.cli.options import (
     timeout_option,
 )
 from synod.cli.output import emit, warn
+from synod.commands import SERVICE
+from synod.files.json_text import InputInvalid
+from synod.files.read import FILE_BYTES_MAX
 lazy from synod.cli.apply_images import with_built_images
 
 DESCRIBED_MAX = 10

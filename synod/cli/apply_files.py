@@ -10,9 +10,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.store.manifest import Manifest, StoreError
-from api.compose.project import Member, ProjectSpec
-from api.compose.translate.section import listed
-from api.compose.translate.volumes import NOT_COPIED
 from cluster.records import TaskDefinition
 from cluster.records.bundles import Ownership, ProjectFiles
 from cluster.records.pins import holds_data
@@ -22,6 +19,9 @@ from journal.util.text import printable
 from synod.cli.api_client import KeyTarget
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.job_files import keep
+from synod.compose.project import Member, ProjectSpec
+from synod.compose.translate.section import listed
+from synod.compose.translate.volumes import NOT_COPIED
 from synod.jobs.files import Choice
 
 BYTES_MAX, ENTRIES_MAX = 32 << 20, 5_000

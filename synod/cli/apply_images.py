@@ -10,8 +10,6 @@ import trio
 
 from agent.images.archive import ImageError
 from agent.images.client import Keeper
-from api.compose.builds import Build, builds_of, with_images
-from api.compose.load.values import is_remote
 from cluster.containers.images import BUILT
 from cluster.deployments.projects import service_name
 from cluster.syntax.sizes import size
@@ -20,6 +18,8 @@ from synod.apply.build import build_image, no_engine, send_image
 from synod.cli.api_client import KeyTarget
 from synod.cli.by_key import image_keepers
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, misuse
+from synod.compose.builds import Build, builds_of, with_images
+from synod.compose.load.values import is_remote
 
 UNCHANGED = "No service was changed."
 ELSEWHERE = "Or push the image to a registry, and name it with image:."

@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from api.apply.difference import Change
-from api.apply.steps import CREATE, KEEP, REGISTER, REMOVE, UPDATE, Step
 from journal.util.text import printable
+from synod.apply.difference import Change
+from synod.apply.steps import CREATE, KEEP, REGISTER, REMOVE, UPDATE, Step
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.output import emit, warn
 

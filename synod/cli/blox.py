@@ -9,9 +9,9 @@ from synod.cli.api import api_options, port_options
 from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
 from synod.cli.options import examples, option
-lazy from api.blox.main import serve
-lazy from api.core.settings import ApiSettings
-lazy from api.main import run
+lazy from synod.api.core.settings import ApiSettings
+lazy from synod.server.blox import serve
+lazy from synod.server.main import run
 
 
 @click.command(

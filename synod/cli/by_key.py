@@ -19,11 +19,10 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from api.aws.errors import UNKNOWN
-from api.commands import PATH, QUERY_CHARACTERS_MAX, READS
-from api.core.settings import EXEC_PATH, FILES_PATH, IMAGE_PATH, LOGS_PATH, REGION_DEFAULT
 from cluster.outdated import OLDEST_RELEASE, WAY_FORWARD
 from journal.util.trust import outside_context
+from synod.api.aws.errors import UNKNOWN
+from synod.api.core.settings import EXEC_PATH, FILES_PATH, IMAGE_PATH, LOGS_PATH, REGION_DEFAULT
 from synod.cli.api_client import KeyTarget
 from synod.cli.common import GRACE_S
 from synod.cli.failures import (
@@ -36,6 +35,7 @@ from synod.cli.failures import (
     unavailable,
 )
 from synod.cli.reader import check_read
+from synod.commands import PATH, QUERY_CHARACTERS_MAX, READS
 lazy from agent.client.bulk import Remote
 lazy from agent.client.follow import Piece, Selection
 lazy from agent.client.sessions import session_on
@@ -63,7 +63,7 @@ def call_api(
     forever: bool,
     prints: bool,
 ) -> dict[str, Any]:
-    """The transport of ``synod.cli.client.call``. ``api.commands.route`` describes the protocol."""
+    """The transport of ``synod.cli.client.call``. ``synod.commands.route`` describes the protocol."""
     text = json.dumps(params)
     is_get = operation.startswith(READS) and len(text) <= QUERY_CHARACTERS_MAX
     method, query, body = ("GET", {"params": text}, b"") if is_get else ("POST", {}, text.encode())

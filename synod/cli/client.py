@@ -1,7 +1,7 @@
 """The one path from a command to the cluster: ``call(service, operation, params)``.
 
-The service is ``synod`` (``api.commands``) or one of AWS's. With nodes' endpoints the operation runs in this
-process, so no API process is needed; with an access key it is a signed request to the API.
+The service is ``synod`` (``synod.commands``) or one of AWS's. With nodes' endpoints the operation runs in
+this process, so no API process is needed; with an access key it is a signed request to the API.
 """
 
 import math
@@ -13,9 +13,9 @@ from synod.cli.api_client import KeyTarget
 from synod.cli.common import Target
 from synod.cli.failures import UNAVAILABLE, CommandFailed, code_of
 from synod.cli.output import warn
-lazy from api.commands.session import Session
 lazy from synod.cli.by_key import call_api
 lazy from synod.cli.in_process import with_session
+lazy from synod.commands.session import Session
 
 Json = dict[str, Any]
 AnyTarget = Target | KeyTarget
@@ -84,7 +84,7 @@ def _call_once(
 
 
 def show_progress(part: Json, *, quiet: bool) -> None:
-    """Take the line of ``api.commands.waiting`` out of a part, and print it. A job's progress is no line."""
+    """Pop the line of ``synod.commands.waiting`` from a part, and print it. A job's progress is no line."""
     if isinstance(part.get("progress"), str):
         line = part.pop("progress")
         if not quiet:

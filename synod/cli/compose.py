@@ -8,27 +8,27 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from api.apply.steps import Step
-from api.commands import SERVICE
-from api.compose.builds import builds_of, with_images
-from api.compose.files import project_of, start_first
-from api.compose.load import File, Loaded, Source, default_files, load, project_name
-from api.compose.load.source import naming
-from api.compose.project import ProjectSpec
-from api.compose.translate.grants import SecretFile
-from api.compose.translate.volumes import NOT_COPIED
-from api.files.json_text import InputInvalid
-from api.files.read import FILE_BYTES_MAX
 from cluster.secrets.versions import VALUE_BYTES_MAX
 from journal.util.files import exists, is_dir
 from journal.util.lazy import dataclass
 from journal.util.text import printable
-from synod.apply.projects import ComposeFile, by_project
+from synod.apply.compose_files import ComposeFile, by_project
+from synod.apply.steps import Step
 from synod.cli.api_client import KeyTarget
 from synod.cli.apply_report import steps_in
 from synod.cli.client import call
 from synod.cli.common import read_input, shown_path
 from synod.cli.failures import CommandFailed, misuse
+from synod.commands import SERVICE
+from synod.compose.builds import builds_of, with_images
+from synod.compose.files import project_of, start_first
+from synod.compose.load import File, Loaded, Source, default_files, load, project_name
+from synod.compose.load.source import naming
+from synod.compose.project import ProjectSpec
+from synod.compose.translate.grants import SecretFile
+from synod.compose.translate.volumes import NOT_COPIED
+from synod.files.json_text import InputInvalid
+from synod.files.read import FILE_BYTES_MAX
 lazy from synod.cli.apply_files import with_files
 
 Builder = Callable[[Mapping[str, Any]], tuple[dict[str, Any], list[str]]]

@@ -17,7 +17,7 @@ from synod.cli.failures import unavailable
 from synod.cli.options import dir_option, examples, option
 from synod.cli.output import warn
 from synod.cli.profiles import settings_of
-lazy from api.auth.policy.principals import KEY_PREFIX
+lazy from synod.api.auth.policy.principals import KEY_PREFIX
 
 DAY_S = 24 * 3_600
 

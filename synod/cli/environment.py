@@ -7,10 +7,10 @@ import click
 
 from synod.cli.common import read_input
 from synod.cli.options import Decorator, option, options, parse_pairs
-lazy from api.compose.load.variables import Interpolation
-lazy from api.files.json_text import InputInvalid
-lazy from api.files.read import FILE_BYTES_MAX, text_of
-lazy from api.files.shape import Unfit
+lazy from synod.compose.load.variables import Interpolation
+lazy from synod.files.json_text import InputInvalid
+lazy from synod.files.read import FILE_BYTES_MAX, text_of
+lazy from synod.files.shape import Unfit
 
 _FILES = "synod.env_files"
 

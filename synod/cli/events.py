@@ -5,10 +5,9 @@ from typing import Any
 
 import click
 
-from api.commands import repeated
-from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
-from api.stream.event import Position, Type
 from journal.util.text import printable
+from synod.api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
+from synod.api.stream.event import Position, Type
 from synod.cli.api_client import target_or_key_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import until_interrupted
@@ -16,6 +15,7 @@ from synod.cli.failures import misuse, validating
 from synod.cli.options import examples, option, parse_since, since_option
 from synod.cli.output import clock
 from synod.cli.tasks import mesos_name
+from synod.commands import repeated
 
 
 @click.command(

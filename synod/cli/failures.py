@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-lazy from api.aws.errors import NO_SHARE, REFUSALS, THROTTLED
+lazy from synod.api.aws.errors import NO_SHARE, REFUSALS, THROTTLED
 lazy from synod.cli.habits import hint_for
 
 DONE = 0
@@ -22,7 +22,7 @@ INTERRUPTED = 130
 
 SEE_STATUS = "`synod status` shows which nodes are running and whether they have a leader."
 FREE_SPACE = "Free space on the disks that `synod status` names. If the journal fills them, compact it."
-_OUR_PACKAGES = ("journal", "cluster", "schedulers", "agent", "api", "synod", "trio")
+_OUR_PACKAGES = ("journal", "cluster", "schedulers", "agent", "synod", "trio")
 
 
 class CommandFailed(Exception):

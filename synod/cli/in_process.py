@@ -17,27 +17,27 @@ import trio
 lazy import structlog
 lazy from structlog.typing import FilteringBoundLogger
 
-from api.aws.errors import ApiError
-from api.commands.session import Json, Session
 from cluster.excerpt import Excerpt, WholeStateNeeded
 from cluster.feed import ClusterFeed
 from journal.client import Journal
 from journal.errors import RevisionCompacted
 from journal.util.lazy import dataclass
+from synod.api.aws.errors import ApiError
 from synod.cli.common import Target, loading, open_feed, print_from, with_journal
 from synod.cli.failures import api_failure
 from synod.cli.output import warn
+from synod.commands.session import Json, Session
 lazy from agent.client.logs import LogReader
-lazy from api.auth.policy.principals import ROOT
-lazy from api.core.app import App
-lazy from api.core.calls import Api, Call, StillEmpty
-lazy from api.core.live import LiveState
-lazy from api.core.settings import ApiSettings
-lazy from api.ecs.arns import EcsArns
-lazy from api.logs.leaving import empty_of_logs
 lazy from cluster.state import InstanceView
 lazy from journal.http import Request
 lazy from journal.security.access import Access
+lazy from synod.api.auth.policy.principals import ROOT
+lazy from synod.api.core.app import App
+lazy from synod.api.core.calls import Api, Call, StillEmpty
+lazy from synod.api.core.live import LiveState
+lazy from synod.api.core.settings import ApiSettings
+lazy from synod.api.ecs.arns import EcsArns
+lazy from synod.api.logs.leaving import empty_of_logs
 lazy from synod.cli.merged_logs import log_reader
 
 
@@ -128,7 +128,7 @@ class _Local(Session):
 
     async def invoke(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
 
-        app = App((await self.context()).api, [import_module(f"api.{service}").SERVICE])
+        app = App((await self.context()).api, [import_module(f"synod.api.{service}").SERVICE])
         return await app.invoke(Request(), ROOT, service, operation, params)
 
     def agent_access(self) -> Access | None:

@@ -6,8 +6,6 @@ from typing import Any
 
 import click
 
-from api.commands.session import Session
-from api.commands.waiting import wait_showing
 from cluster.excerpt import Excerpt
 from cluster.ops import find_cluster, find_instance
 from cluster.state import ClusterState, InstanceView
@@ -21,10 +19,12 @@ from synod.cli.in_process import with_session
 from synod.cli.options import examples, option, wait_option
 from synod.cli.output import emit_table, warn
 from synod.cli.tasks import SHOWN_INSTANCE, SHOWN_TASK, away
-lazy from api.commands.deregistration import deregister
+from synod.commands.session import Session
+from synod.commands.waiting import wait_showing
 lazy from cluster.status.volume_rows import cannot_leave, is_drained, volume_rows
 lazy from schedulers.service.placing import desired_count
 lazy from schedulers.service.successors import why_no_move
+lazy from synod.commands.deregistration import deregister
 
 
 @click.group(

@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from api.commands import repeated
 from journal.util.text import printable
 from synod.cli import job_changes, job_text
 from synod.cli.api_client import workload_options
@@ -20,6 +19,7 @@ from synod.cli.job_file import submission_params
 from synod.cli.job_template import template
 from synod.cli.options import Size, examples, option
 from synod.cli.output import Listing, emit_bytes, emit_json, warn
+from synod.commands import repeated
 lazy from agent.logs.lines import has_gap
 lazy from synod.cli.job_dry_run import show_dry_run
 lazy from synod.cli.job_fetch import Download, checked

@@ -5,7 +5,6 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from api.commands import repeated
 from journal.util.text import printable
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
@@ -13,6 +12,7 @@ from synod.cli.failures import CommandFailed
 from synod.cli.job_calls import index_option, job_argument, run_operation, step_option, wait_option
 from synod.cli.options import YEAR_S, Duration, examples, option
 from synod.cli.output import emit, warn
+from synod.commands import repeated
 
 
 @click.command(

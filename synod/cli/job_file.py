@@ -15,10 +15,10 @@ from synod.cli.client import AnyTarget, Json
 from synod.cli.common import read_input
 from synod.cli.failures import validating
 from synod.cli.output import warn
-lazy from api.files.read import FILE_BYTES_MAX
 lazy from cluster.batch.submission import Submission
 lazy from journal.model.heartbeats import LATEST_LEVEL, LEVEL_OF_1_0
 lazy from synod.cli.job_files import Keep, NotSent, with_files
+lazy from synod.files.read import FILE_BYTES_MAX
 lazy from synod.jobs.file import Given, read_job
 
 CODE_BYTES_MAX = 1 << 20

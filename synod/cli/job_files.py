@@ -17,7 +17,6 @@ from agent.store.manifest import Entry, Manifest, StoreError, on_disk, shown
 from agent.store.modes import pack_modes
 from agent.store.request import PATH, Name, Operation
 from agent.store.transfer import Changed, copy_checked
-from api.files.json_text import InputInvalid
 from cluster.batch.submission import Submission
 from cluster.records.bundles import FilesUse, JobFiles
 from cluster.syntax.sizes import size
@@ -26,6 +25,7 @@ from synod.cli.api_client import KeyTarget
 from synod.cli.client import AnyTarget, call
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, code_of, misuse, unwrap
 from synod.cli.output import progress, warn
+from synod.files.json_text import InputInvalid
 from synod.jobs.files import Choice, TooMany
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import WORKER

@@ -9,8 +9,8 @@ from synod.cli.api import api_options, port_options
 from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
 from synod.cli.options import examples, option
-lazy from api.main import Process, run
-lazy from api.marathon.port import Port
+lazy from synod.api.marathon.port import Port
+lazy from synod.server.main import Process, run
 
 
 @click.command(

@@ -10,8 +10,8 @@ from synod.cli.api import api_options, port_options
 from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
 from synod.cli.options import cluster_name_option, examples, option
-lazy from api.main import run
-lazy from api.mesos.main import serve
+lazy from synod.server.main import run
+lazy from synod.server.mesos import serve
 
 BODY_BYTES_MAX = 8 * 1024 * 1024
 """One ACCEPT may carry the data of many tasks."""

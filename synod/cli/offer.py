@@ -6,7 +6,6 @@ from typing import Any
 
 import click
 
-from api.files.json_text import decode
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.connection import NotTrusted
 from journal.errors import InvalidRequest, JournalError, PermissionDenied, SpaceFull, Unavailable
@@ -29,6 +28,7 @@ from synod.cli.options import examples, option
 from synod.cli.output import json_list
 from synod.cli.reserved import refuse_own_records
 from synod.cli.values import to_json
+from synod.files.json_text import decode
 
 TOGETHER_MAX = 1_000
 """Offers whose verdicts are waited for, and printed, at once."""

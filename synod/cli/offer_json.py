@@ -27,7 +27,6 @@ import json
 from collections.abc import Collection
 from typing import Any
 
-from api.files.json_text import InputInvalid, read_json
 from journal.offers import (
     Adjust,
     Delete,
@@ -43,6 +42,7 @@ from journal.offers import (
 )
 from synod.cli.lease_ids import parse_lease
 from synod.cli.values import from_json
+from synod.files.json_text import InputInvalid, read_json
 
 
 def parse_offers(text: str, source: str) -> list[Offer]:

@@ -6,7 +6,6 @@ from typing import Any
 
 import click
 
-from api.commands.tasks import placement_of
 from cluster.fit.feasible import Need, need_of
 from cluster.fit.strategies import read_items
 from cluster.keys import DEFAULT_CLUSTER, check_definition
@@ -20,6 +19,7 @@ from synod.cli.failures import DONE, REJECTED, misuse, validating
 from synod.cli.options import Size, examples, option, resource_option
 from synod.cli.output import emit_json, table, warn
 from synod.cli.tasks import SHOWN_INSTANCE, placement_options
+from synod.commands.tasks import placement_of
 
 REASONS_SHOWN_MAX = 20
 

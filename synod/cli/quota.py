@@ -9,7 +9,7 @@ from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.options import Decorator, InBytes, examples, option
 from synod.cli.output import emit, emit_table
-lazy from api.files.shape import Unfit
+lazy from synod.files.shape import Unfit
 lazy from synod.jobs.values import cpu, mib
 
 NONE = "none"

@@ -9,7 +9,6 @@ from typing import BinaryIO
 
 import click
 
-from api.commands import repeated
 from synod.cli.api_client import target_or_key_options, workload_options
 from synod.cli.client import AnyTarget, call
 from synod.cli.common import read_text
@@ -17,6 +16,7 @@ from synod.cli.failures import FAILED
 from synod.cli.options import examples, key_bytes, option
 from synod.cli.output import clock, emit, emit_json, emit_table, emit_value, warn
 from synod.cli.sealing import rotate_key
+from synod.commands import repeated
 lazy from cluster.secrets.references import registry_secret
 
 

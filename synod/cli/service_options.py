@@ -11,12 +11,12 @@ from typing import Any
 
 import click
 
-from api.commands import repeated
 from cluster.syntax.commands import words_without_shell
 from synod.cli.client import Json
 from synod.cli.environment import environment_options
 from synod.cli.failures import misuse
 from synod.cli.options import PORT, TIME, TaskMemory, option, options, pairs_option, pool_option, team_option
+from synod.commands import repeated
 lazy from cluster.records.certificates import HTTPS_PORT
 
 _HEALTH = {
@@ -45,7 +45,7 @@ _EDITS = {
     "secret_rm": "withoutSecrets",
     "volume_rm": "withoutVolumes",
 }
-"""The field of ``api.commands.service_edits.Edits`` for each option."""
+"""The field of ``synod.commands.service_edits.Edits`` for each option."""
 
 
 def words(text: str) -> list[str]:

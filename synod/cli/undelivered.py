@@ -5,13 +5,13 @@ from collections.abc import Sequence
 
 import click
 
-from api.events.retries import revive
 from cluster.ops import near
 from cluster.records.events import BUS_RULES, DEAD, OUTBOX, RULES, Delivery, readable
 from cluster.state import At
 from journal.client import Journal
 from journal.offers import Delete, Offer, prefix_range
 from journal.util.text import printable
+from synod.api.events.retries import revive
 from synod.cli.common import Target, print_from, target_options
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option

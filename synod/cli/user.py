@@ -12,22 +12,22 @@ from typing import Any, NamedTuple
 
 import click
 
-from api.auth.policy.builtin import ADMIN, READ_ONLY, TEAM
-from api.auth.policy.principals import POLICIES_MAX, Attached
-from api.core.settings import REGION_DEFAULT
-from api.files.json_text import unique_names
 from cluster.iam import documents
 from cluster.secrets.task_keys import is_name
 from journal.security.credentials import TRUSTED, Credentials
 from journal.util.text import decode_text, printable
 from synod.admin import users
 from synod.admin.profiles import Profile, ProfileRefused, bundle_of, update_bundle
+from synod.api.auth.policy.builtin import ADMIN, READ_ONLY, TEAM
+from synod.api.auth.policy.principals import POLICIES_MAX, Attached
+from synod.api.core.settings import REGION_DEFAULT
 from synod.cli.api_client import check_url, servers_url, url_of
 from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option, options
 from synod.cli.output import clock, emit, emit_json, emit_table, warn
-lazy from api.aws.actions import mistake_in
+from synod.files.json_text import unique_names
+lazy from synod.api.aws.actions import mistake_in
 
 POLICY_BYTES_MAX = 32 * 1024
 TEAMS_MAX = 50

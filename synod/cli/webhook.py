@@ -11,11 +11,6 @@ from functools import partial
 
 import click
 
-from api.aws.arns import Arns
-from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
-from api.events import chat
-from api.events.addresses import literal_refusal, origin_of
-from api.events.arns import NAME, webhook_arn
 from cluster.codec import RecordInvalid
 from cluster.ops import near
 from cluster.records.events import RULES, WEBHOOKS, Endpoint, Webhook, rule_key, webhook_key
@@ -24,6 +19,11 @@ from journal.client import Journal, OfferRejected
 from journal.errors import VaultClosed
 from journal.offers import Delete, Offer, Put, prefix_range
 from journal.util.text import decode_text
+from synod.api.aws.arns import Arns
+from synod.api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
+from synod.api.events import chat
+from synod.api.events.addresses import literal_refusal, origin_of
+from synod.api.events.arns import NAME, webhook_arn
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, validating
 from synod.cli.options import examples, option

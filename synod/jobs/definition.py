@@ -9,19 +9,19 @@ import re
 from dataclasses import replace
 from typing import Any
 
-from api.files.shape import Unfit, as_map, flag, items, join, said, structure
 from cluster.batch.submission import MAIN
 from cluster.containers.sandbox import MEMORY_MIB_DEFAULT
 from cluster.records import Sandbox
 from cluster.records.definitions import PINNED, YES
 from cluster.records.sandboxes import RANGES
 from cluster.syntax.networks import NETWORK_MODES, NETWORKS_LABEL, is_network, networks_label
+from synod.files.shape import Unfit, as_map, flag, items, join, said, structure
 from synod.jobs import launch, values
 from synod.jobs.beside import start_beside
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, string
 from synod.jobs.words import pairs
-lazy from api.aws import model
+lazy from synod.api.aws import model
 
 Json = dict[str, Any]
 

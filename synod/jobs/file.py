@@ -9,13 +9,13 @@ from functools import partial
 from graphlib import CycleError
 from typing import Any
 
-from api.files.json_text import InputInvalid
-from api.files.read import lines_of, read, text_of
-from api.files.shape import Unfit, as_map, flag, join, said
 from cluster.batch.submission import NAME_CHARACTERS_MAX, Submission, SubmittedStep
 from cluster.records.jobs import DEPENDENCIES_MAX, KEEP_S_DEFAULT, STEPS_MAX
 from journal.util.lazy import dataclass
 from journal.util.text import printable
+from synod.files.json_text import InputInvalid
+from synod.files.read import lines_of, read, text_of
+from synod.files.shape import Unfit, as_map, flag, join, said
 from synod.jobs import definition, sbatch, slurm, srun, step, values
 from synod.jobs.launch import Script
 from synod.jobs.script import is_script, read_script

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 lazy from pathspec import GitIgnoreSpec
 
 from agent.host.trees import is_local
-from api.files.json_text import InputInvalid
-from api.files.read import FILE_BYTES_MAX, text_of
+from synod.files.json_text import InputInvalid
+from synod.files.read import FILE_BYTES_MAX, text_of
 
 GIT_IGNORE, OWN_IGNORE = ".gitignore", ".synodignore"
 """In a directory the second has the last word."""

@@ -5,8 +5,8 @@ import re
 from collections.abc import Callable, Collection, Container, Iterator
 from typing import NamedTuple
 
-from api.files.json_text import InputInvalid
-from api.files.shape import said
+from synod.files.json_text import InputInvalid
+from synod.files.shape import said
 from synod.jobs.script import without_comment
 from synod.jobs.words import shell_words
 

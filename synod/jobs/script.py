@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from api.files.json_text import InputInvalid
-from api.files.shape import Unfit, join, said
+from synod.files.json_text import InputInvalid
+from synod.files.shape import Unfit, join, said
 from synod.jobs.definition import ARGUMENT_BYTES_MAX
 from synod.jobs.launch import Script
 from synod.jobs.values import folded

@@ -7,13 +7,13 @@ from collections.abc import Callable, Container, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
-from api.files.json_text import InputInvalid
-from api.files.shape import Unfit, said
 from cluster.batch.submission import NAME_CHARACTERS_MAX, SLURM_ID_FIRST, SLURM_IDS
 from cluster.kinds import NAME
 from cluster.records.jobs import Awaited, Dependency
 from cluster.syntax import numbers
 from cluster.syntax.index_sets import COUNT_MAX
+from synod.files.json_text import InputInvalid
+from synod.files.shape import Unfit, said
 from synod.jobs import definition, sbatch, srun, step, values
 from synod.jobs.launch import Script
 from synod.jobs.sbatch import Option, read_options

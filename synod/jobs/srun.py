@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
-from api.files.json_text import InputInvalid
-from api.files.shape import Unfit, said
+from synod.files.json_text import InputInvalid
+from synod.files.shape import Unfit, said
 from synod.jobs.beside import program_of, reads_profile
 from synod.jobs.launch import Script
 from synod.jobs.script import without_comment

@@ -5,7 +5,6 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
-from api.files.shape import Unfit, flag, said, text
 from cluster.batch.submission import SubmittedStep
 from cluster.fit.strategies import read_items
 from cluster.keys import PRIORITY_MAX
@@ -15,6 +14,7 @@ from cluster.records.bundles import FilesUse
 from cluster.records.jobs import ATTEMPTS_MAX, Dependency, Outcome, RetryRule, Step, When
 from cluster.syntax import numbers
 from cluster.syntax.index_sets import COUNT_MAX
+from synod.files.shape import Unfit, flag, said, text
 from synod.jobs import definition, values
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, several, string

@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import accumulate, chain
 
-from api.files.json_text import InputInvalid
 from cluster.batch.submission import Submission
 from journal.util.text import printable
+from synod.files.json_text import InputInvalid
 from synod.jobs import definition
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields

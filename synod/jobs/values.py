@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection, Mapping
 from enum import StrEnum
 from typing import Any
 
-from api.files.shape import Unfit, as_map, integer, items, join, said, text, unknown
 from cluster.batch.submission import DURATION_S_MAX
 from synod import units
+from synod.files.shape import Unfit, as_map, integer, items, join, said, text, unknown
 
 type Reader[T] = Callable[[Any, str], T]
 

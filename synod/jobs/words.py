@@ -3,7 +3,7 @@
 import re
 from typing import Any
 
-from api.files.shape import as_map, join, text
+from synod.files.shape import as_map, join, text
 
 
 def pairs(value: Any, where: str) -> dict[str, str | None]:

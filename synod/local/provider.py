@@ -25,13 +25,13 @@ from synod.local.state import LocalClusterError, PoolAgentPlan, State
 lazy from agent.docker.api import DockerAway, DockerError
 lazy from agent.docker.stopping import remove_all
 lazy from agent.host.trees import remove
-lazy from api.auth.policy.teams import Teams
 lazy from cluster.access.admission import GRANTED, grant_key
 lazy from cluster.containers.runtimes import PROCESS, REFUSES_IMAGES, RUNTIME, RUNTIMES
 lazy from journal.client import connect
 lazy from journal.rpc.client.identity import join
 lazy from journal.security.tokens import parse_token
 lazy from synod.admin.users import TABLE
+lazy from synod.api.auth.policy.teams import Teams
 lazy from synod.local.size import share
 
 LOCAL_MACHINES_MAX = 8

@@ -13,7 +13,7 @@ import pytest
 lazy from synod.testing.cluster import Cluster, plan
 lazy from synod.testing.sim.seeds import Simulator
 
-PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod")
+PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "synod")
 _CLUSTER = pytest.StashKey["Cluster"]()
 
 

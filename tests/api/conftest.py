@@ -72,4 +72,4 @@ def _no_thread_on_virtual_time(request, monkeypatch):
         return function()
 
     if "autojump_clock" in request.fixturenames:
-        monkeypatch.setattr("api.commands.projects._off_loop", at_once)
+        monkeypatch.setattr("synod.commands.projects._off_loop", at_once)

@@ -8,8 +8,6 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.ecs import waiting
-from api.ecs.sweep import outlived
 from cluster import keys, offers
 from cluster.containers.confinement import CONFINES
 from cluster.fit.demands import JOB_DIRECTORIES
@@ -19,6 +17,8 @@ from cluster.records import Cluster, ContainerInstance, VolumeHome, attributes, 
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE, Machine, MachineState, PoolStatus
 from cluster.records.providers import Provider
 from journal.offers import Offer, Put
+from synod.api.ecs import waiting
+from synod.api.ecs.sweep import outlived
 from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.tenants import Refused, shared_cluster

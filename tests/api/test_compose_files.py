@@ -5,10 +5,6 @@ import json
 import pytest
 import trio
 
-from api.apply import secrets
-from api.compose.files import project_of
-from api.compose.load import File, Source, load
-from api.compose.translate.placement import DISTINCT
 from cluster import keys
 from cluster.containers.runtimes import RUNTIME_LABEL
 from cluster.deployments.exposed_secrets import unsafe_projects
@@ -21,6 +17,10 @@ from journal.client import Journal
 from journal.offers import prefix_range
 from journal.security.vault import Vault
 from schedulers.service import preparing
+from synod.apply import secrets
+from synod.compose.files import project_of
+from synod.compose.load import File, Source, load
+from synod.compose.translate.placement import DISTINCT
 from tests.support.api.project_site import SETTLED_S, site
 from tests.support.api.projects import member
 from tests.support.api.tenants import Refused
@@ -130,7 +130,7 @@ async def test_applying_needs_the_permissions_for_the_secret(tmp_path, autojump_
 
 async def test_values_stay_as_long_as_a_release_refers_to_them(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr(secrets, "VERSIONS_MAX", 3)
-    monkeypatch.setattr("api.apply.history.RELEASES_MAX", 1)
+    monkeypatch.setattr("synod.apply.history.RELEASES_MAX", 1)
     async with site(tmp_path) as it:
         await start(it)
         await apply(it, "works")

@@ -3,13 +3,13 @@
 import pytest
 from botocore.awsrequest import AWSRequest
 
-from api.console import rows
-from api.core.settings import LOGS_PATH
 from cluster import offers
 from cluster.kinds import Kind
 from cluster.ops import find_task
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import Hold
+from synod.api.console import rows
+from synod.api.core.settings import LOGS_PATH
 from synod.cli import events, framework, tasks
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import signed_by

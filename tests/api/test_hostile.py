@@ -17,16 +17,16 @@ from urllib.parse import quote
 import pytest
 import trio
 
-from api.core.app import App
-from api.ecs.arns import EcsArns
-from api.services import SERVICES, routes
-from api.stream.hub import Hub
-from api.stream.route import Stream
 from cluster.feed import share
 from cluster.iam.trust import OF_TASKS
 from cluster.records.protections import Protection
 from journal.http import Request
 from journal.offers import DeleteRange, Offer, prefix_range
+from synod.api.core.app import App
+from synod.api.ecs.arns import EcsArns
+from synod.api.stream.hub import Hub
+from synod.api.stream.route import Stream
+from synod.server.services import SERVICES, routes
 from tests.agent.world import CLUSTER
 from tests.api.virtual import Client, Failed
 from tests.api.world import RESOURCES
@@ -439,7 +439,7 @@ async def test_no_value_in_any_operation_gives_a_500(
 
 
 async def test_a_planted_fault_is_found(tmp_path, monkeypatch, autojump_clock):
-    monkeypatch.setattr("api.ecs.definitions.cpu_units", int)
+    monkeypatch.setattr("synod.api.ecs.definitions.cpu_units", int)
     monkeypatch.setitem(globals(), "DEPTH_MAX", 1)
     (ecs,) = (service for service in SERVICES if service.name == "ecs")
     async with served(tmp_path, monkeypatch) as (app, task):

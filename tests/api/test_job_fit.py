@@ -2,10 +2,10 @@
 
 import pytest
 
-from api.commands.job_fit import never_fits
 from cluster.fit.feasible import Need
 from cluster.records import Claim, ConstraintType, PlacementConstraint
 from cluster.records.common import ALL_THERE_IS
+from synod.commands.job_fit import never_fits
 from tests.support.schedulers.jobs import SLOT, C, World
 
 DISTINCT = PlacementConstraint(type=ConstraintType.DISTINCT_INSTANCE)

@@ -89,7 +89,7 @@ async def test_a_job_that_takes_many_offers_is_deleted_whole(tmp_path, autojump_
 
 
 async def test_a_scheduled_job_stays_until_its_run_is_recorded(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.commands.job_removal.RECORDED_S_MAX", 1)
+    monkeypatch.setattr("synod.commands.job_removal.RECORDED_S_MAX", 1)
     async with shared_cluster(tmp_path, agents="a", kinds=["queue"]) as shared:
         await shared.command("data", "PutJobSchedule", **TIMES, submission=job())
         view = shared.state.schedule(CLUSTER, "data-report")
@@ -105,7 +105,7 @@ async def test_a_scheduled_job_stays_until_its_run_is_recorded(tmp_path, autojum
 async def test_files_go_with_their_last_job_and_never_from_under_a_new_one(
     tmp_path, autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr("api.commands.submission.FRESH_S", 9)  # this clock starts at 0
+    monkeypatch.setattr("synod.commands.submission.FRESH_S", 9)  # this clock starts at 0
     async with shared_cluster(tmp_path, agents="a") as shared:
         journal = shared.here.journal
         await trio.sleep(10)
@@ -134,7 +134,7 @@ async def test_files_go_with_their_last_job_and_never_from_under_a_new_one(
 
 
 async def test_a_dry_run_is_refused_and_warned_as_a_submission_is(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.auth.policy.charging.UNFINISHED_JOBS_MAX", 1)
+    monkeypatch.setattr("synod.api.auth.policy.charging.UNFINISHED_JOBS_MAX", 1)
     async with shared_cluster(tmp_path, agents="a", schedulers=0) as shared:
 
         async def outcome(caller, submission, **params):

@@ -8,12 +8,6 @@ import pytest
 import trio
 import yaml
 
-from api.commands import jobs, submission
-from api.commands.session import Misused, Session
-from api.core.calls import Call
-from api.ecs import deleted
-from api.ecs.arns import EcsArns
-from api.ecs.sweep import Sweep
 from cluster import keys
 from cluster.batch.jobs import JobNotFound, slurm_id
 from cluster.containers import sandbox
@@ -22,6 +16,12 @@ from cluster.records import DefinitionStatus
 from cluster.records.jobs import PLAIN_STEPS_MAX
 from journal.client import OfferRejected
 from journal.offers import prefix_range
+from synod.api.core.calls import Call
+from synod.api.ecs import deleted
+from synod.api.ecs.arns import EcsArns
+from synod.api.ecs.sweep import Sweep
+from synod.commands import jobs, submission
+from synod.commands.session import Misused, Session
 from synod.jobs.file import read_job
 from tests.agent.world import world
 from tests.api.virtual import Client, api_process

@@ -7,16 +7,16 @@ import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
-from api.commands import quotas, templates
-from api.ecs.arns import EcsArns
-from api.ecs.deleted import job_definitions
-from api.events.timers import RuleTimers
 from cluster import keys
 from cluster.records.events import DEAD, Delivery
 from journal.errors import RevisionCompacted
 from journal.offers import prefix_range
 from schedulers.schedule.decide import decide
 from schedulers.schedule.zones import zone_of
+from synod.api.ecs.arns import EcsArns
+from synod.api.ecs.deleted import job_definitions
+from synod.api.events.timers import RuleTimers
+from synod.commands import quotas, templates
 from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import arn as arn_of

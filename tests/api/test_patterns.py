@@ -9,20 +9,20 @@ import pytest
 import trio
 import trio.testing
 
-from api.aws.errors import ApiError
-from api.aws.model import load
-from api.aws.shapes import check
-from api.ecs import definitions
-from api.events import patterns, routing
-from api.logs.patterns import matcher
-from api.services import SERVICES
-from api.ssm import allowed_pattern
-from api.stream.event import Event, Position, Type
 from cluster.query import compiled, facts_of
 from cluster.query.automaton import WORK_MAX, Budget, BudgetSpent, PatternInvalid, Program, wildcards
 from cluster.query.regex import allows, of_model
 from cluster.query.values import pattern as pattern_of
 from cluster.records.events import Routed, Rule
+from synod.api.aws.errors import ApiError
+from synod.api.aws.model import load
+from synod.api.aws.shapes import check
+from synod.api.ecs import definitions
+from synod.api.events import patterns, routing
+from synod.api.logs.patterns import matcher
+from synod.api.ssm import allowed_pattern
+from synod.api.stream.event import Event, Position, Type
+from synod.server.services import SERVICES
 from tests.api.virtual import Client, Failed
 from tests.harness.sets import in_ci
 from tests.support.api.served import CONTAINER, served

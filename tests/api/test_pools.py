@@ -8,12 +8,6 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from api.aws.errors import ApiError, invalid, server
-from api.commands.session import Failed, Misused, Rejected, Session
-from api.ecs.arns import EcsArns
-from api.ecs.strategies import LISTED_MAX
-from api.stream.derive import fold
-from api.stream.event import Type
 from cluster import keys
 from cluster.kinds import Kind
 from cluster.measure.pools import PoolSource
@@ -22,7 +16,13 @@ from cluster.records import Cluster, VolumeHome
 from cluster.state import ClusterState
 from cluster.storage.log_homes import STILL_MOVING
 from journal.offers import Delete, Offer
+from synod.api.aws.errors import ApiError, invalid, server
+from synod.api.ecs.arns import EcsArns
+from synod.api.ecs.strategies import LISTED_MAX
+from synod.api.stream.derive import fold
+from synod.api.stream.event import Type
 from synod.cli.events import line
+from synod.commands.session import Failed, Misused, Rejected, Session
 from tests.support.schedulers.jobs import C
 from tests.support.schedulers.pools import BOOT_S, IDLE_S, JOIN_S, PoolWorld, items
 
@@ -63,7 +63,7 @@ def w(monkeypatch, autojump_clock):
         return await Here().call("synod", operation, {"cluster": cluster, **params})
 
     Here.__abstractmethods__ = frozenset()
-    monkeypatch.setattr("api.commands.pools.change", change)
+    monkeypatch.setattr("synod.commands.pools.change", change)
     world.command, world.notes, world.until = command, [], until
     return world
 

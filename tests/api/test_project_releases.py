@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.apply.history import RELEASES_MAX
-from api.commands import https_routes
 from cluster.deployments.projects import projects_of
 from cluster.keys import Kind
 from cluster.network.https import secured_routes
+from synod.apply.history import RELEASES_MAX
+from synod.commands import https_routes
 from tests.agent.world import CLUSTER
 from tests.support.api.project_site import SETTLED_S, site
 from tests.support.api.projects import member
@@ -99,7 +99,7 @@ async def test_the_history_is_bounded_and_keeps_the_previous_release(tmp_path, a
         await release(shop, *map(str, range(1, RELEASES_MAX + 3)))
         assert [old.number for old in record_of(shop).releases] == list(range(2, RELEASES_MAX + 2))
         assert await roll_back(shop, to=2) == (2, "2")
-        monkeypatch.setattr("api.apply.history.RELEASES_BYTES_MAX", 1)
+        monkeypatch.setattr("synod.apply.history.RELEASES_BYTES_MAX", 1)
         await release(shop, "last")
         assert await listed(shop) == f"{RELEASES_MAX + 3}pres 2prev"
 

@@ -8,10 +8,6 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from api.commands.projects import apply_compose, wait_project
-from api.commands.services import progress_lines
-from api.commands.session import Misused
-from api.compose.project import GRACE, GRACE_S
 from cluster.feed import share
 from cluster.fit.demands import MESOS_SANDBOXES
 from cluster.records import HealthStatus, ServiceStatus
@@ -19,6 +15,10 @@ from cluster.records.definitions import PINNED, YES
 from cluster.records.pins import host_paths_name
 from cluster.status.lifecycle import awaited
 from cluster.storage.handover import Overlapping
+from synod.commands.projects import apply_compose, wait_project
+from synod.commands.services import progress_lines
+from synod.commands.session import Misused
+from synod.compose.project import GRACE, GRACE_S
 from tests.agent.world import CLUSTER
 from tests.support.api.project_site import SETTLED_S, site
 from tests.support.api.projects import STOP_FIRST, definition, member, spec
@@ -461,7 +461,7 @@ async def test_a_pasted_file_is_parsed_off_the_event_loop(monkeypatch):
     def load(*_):
         raise ValueError(f"on the loop: {trio.lowlevel.in_trio_task()}")
 
-    monkeypatch.setattr("api.compose.load.load", load)
+    monkeypatch.setattr("synod.compose.load.load", load)
     with pytest.raises(Misused, match="on the loop: False"):
         await apply_compose(AsyncMock(), cluster=CLUSTER, text="")
 

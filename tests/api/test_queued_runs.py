@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.commands.session import Misused, Session
 from cluster import offers
 from cluster.feed import share
 from cluster.records import QueuedRun
 from schedulers.main import controllers
+from synod.commands.session import Misused, Session
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.support.cluster.records import run_name
 from tests.support.controllers import run_controllers

@@ -7,10 +7,10 @@ from functools import partial
 import pytest
 import trio
 
-from api.auth.policy.builtin import allow
-from api.events.dispatcher import Dispatcher, background
 from cluster.messages.records import Queue, queue_key
 from cluster.records.events import Rule, rule_key
+from synod.api.auth.policy.builtin import allow
+from synod.api.events.dispatcher import Dispatcher, background
 from tests.agent.world import memory_runtime, world
 from tests.api.virtual import Client, Failed, api_process, call_with
 from tests.support.api.served import served

@@ -7,10 +7,6 @@ import pytest
 import trio
 
 from agent.decide.model import ContainerState, Phase
-from api.auth.policy.builtin import allow
-from api.auth.policy.principals import Attached
-from api.blox.environments import deploy
-from api.ecs.waiting import enqueuing
 from cluster.containers.confinement import CONFINES
 from cluster.fit.demands import SECURITY_GROUPS
 from cluster.fit.feasible import need_of
@@ -25,6 +21,10 @@ from journal.offers import Delete, Offer, Put
 from schedulers.job.pending import need_of_run
 from schedulers.marathon.steps import with_version
 from schedulers.placement import Request
+from synod.api.auth.policy.builtin import allow
+from synod.api.auth.policy.principals import Attached
+from synod.api.blox.environments import deploy
+from synod.api.ecs.waiting import enqueuing
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.tenants import Refused, shared_cluster
 from tests.support.api.unenforced import accept

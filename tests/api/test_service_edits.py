@@ -6,15 +6,15 @@ from contextlib import suppress
 import click
 import pytest
 
-from api.commands.service_edits import Edits, edited, empty_definition
-from api.commands.session import Misused
-from api.ecs.balancing import following
 from cluster.containers.runtimes import needs_container
 from cluster.records import LoadBalancer, TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.pins import pinned_volumes
+from synod.api.ecs.balancing import following
 from synod.cli import service_options
 from synod.cli.service import update
+from synod.commands.service_edits import Edits, edited, empty_definition
+from synod.commands.session import Misused
 from tests.harness.sets import in_ci
 
 

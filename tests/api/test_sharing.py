@@ -8,13 +8,6 @@ import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
-from api.auth.policy import charging
-from api.auth.policy.principals import Attached
-from api.core.app import RESET
-from api.core.calls import Call
-from api.events.routing import deliveries
-from api.events.store import RULE_TABLE
-from api.stream.event import Event, Position, Type
 from cluster import offers
 from cluster.keys import Kind
 from cluster.network.aliases import seen_by_clusters
@@ -25,6 +18,13 @@ from cluster.records.shares import Hold
 from cluster.reports.metrics import metrics_of
 from journal.offers import prefix_range
 from schedulers.service.secrets import FOLLOWS
+from synod.api.auth.policy import charging
+from synod.api.auth.policy.principals import Attached
+from synod.api.core.app import RESET
+from synod.api.core.calls import Call
+from synod.api.events.routing import deliveries
+from synod.api.events.store import RULE_TABLE
+from synod.api.stream.event import Event, Position, Type
 from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER
 from tests.support.api.blox_requests import of_blox

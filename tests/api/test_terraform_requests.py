@@ -4,11 +4,11 @@ from functools import partial
 
 import pytest
 
-from api.aws.errors import ApiError
-from api.aws.model import load
-from api.aws.shapes import check
-from api.ecs.run_task import overrides_of
 from cluster.records import ContainerDefinition, TaskDefinition
+from synod.api.aws.errors import ApiError
+from synod.api.aws.model import load
+from synod.api.aws.shapes import check
+from synod.api.ecs.run_task import overrides_of
 from tests.agent.world import world
 from tests.api.virtual import Client, api_process
 

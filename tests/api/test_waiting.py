@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import trio
 
-from api.commands.session import Session
-from api.commands.waiting import STALL_S, wait_showing
+from synod.commands.session import Session
+from synod.commands.waiting import STALL_S, wait_showing
 
 
 async def test_a_stall_is_explained_once_and_again_when_there_is_more_to_say(autojump_clock):

@@ -11,22 +11,22 @@ import pytest
 import trio
 from botocore.model import ServiceModel
 
-from api import sqs
-from api.auth.gate import OPEN
-from api.auth.policy.principals import Principal
-from api.auth.policy.teams import NO_TEAMS, Teams
-from api.aws.model import load
-from api.core.app import App
-from api.core.calls import Api
-from api.core.live import LiveState
-from api.core.settings import ApiSettings
-from api.logs.leaving import empty_of_logs
-from api.services import SERVICES
 from cluster import offers
 from cluster.controller.runtime import Runtime
 from cluster.feed import share
 from cluster.iam import documents
 from journal.program.logs import get_logger
+from synod.api import sqs
+from synod.api.auth.gate import OPEN
+from synod.api.auth.policy.principals import Principal
+from synod.api.auth.policy.teams import NO_TEAMS, Teams
+from synod.api.aws.model import load
+from synod.api.core.app import App
+from synod.api.core.calls import Api
+from synod.api.core.live import LiveState
+from synod.api.core.settings import ApiSettings
+from synod.api.logs.leaving import empty_of_logs
+from synod.server.services import SERVICES
 from tests.agent.world import World
 from tests.support.api.models import LOADER
 from tests.support.api.wire import received, sent

@@ -8,10 +8,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from api.elbv2.acme_client import Order, RenewalInfo
-from api.elbv2.acme_keys import OrderFailed, certificate_id, new_key, validity_of
 from cluster.network.https import DAY_S
 from cluster.records.certificates import AcmeSettings
+from synod.api.elbv2.acme_client import Order, RenewalInfo
+from synod.api.elbv2.acme_keys import OrderFailed, certificate_id, new_key, validity_of
 from tests.balancer.boulder import FIRST_ID, Boulder
 from tests.support.private_ca import private_server
 

@@ -7,14 +7,14 @@ from collections import Counter
 import pytest
 import trio
 
-from api.elbv2 import attributes
-from api.elbv2.listeners import CERTIFICATES_MAX
 from balancer.config import certificate_file, config_of
 from balancer.haproxy import find_haproxy
 from balancer.slots import Slot
 from balancer.wanted import reachable, wanted_of
 from cluster.records import Listener
 from cluster.records.balancing import RESPONSE_HEADERS
+from synod.api.elbv2 import attributes
+from synod.api.elbv2.listeners import CERTIFICATES_MAX
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
 from tests.balancer.world import certificate, fixed, forward

@@ -14,12 +14,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from api.elbv2.acme_budget import FIRST_ORDERS_MAX
-from api.elbv2.acme_client import Order
-from api.elbv2.acme_keys import OrderFailed, new_key
 from cluster.kinds import Kind
 from cluster.records.certificates import AcmeSettings, Certificate, PlacedOrder
 from journal.sync import connect
+from synod.api.elbv2.acme_budget import FIRST_ORDERS_MAX
+from synod.api.elbv2.acme_client import Order
+from synod.api.elbv2.acme_keys import OrderFailed, new_key
 from synod.cli.failures import MISUSE
 from synod.local.state import free_ports
 from tests.balancer.https_site import BALANCERS, SERVER, constantly

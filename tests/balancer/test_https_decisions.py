@@ -6,11 +6,6 @@ from itertools import accumulate
 
 import pytest
 
-from api.commands import expose
-from api.compose.https import Site, sites_in
-from api.elbv2.acme_budget import WINDOW_S, OverBudget, charge, payer_of, require_share_of_domain
-from api.elbv2.acme_client import RETRY_AFTER_S_MAX, retry_after_s
-from api.elbv2.certifier import Certifier, directory_of
 from balancer.https import with_redirects, without_unissued
 from balancer.wanted import wanted_of
 from cluster import keys
@@ -20,6 +15,11 @@ from cluster.network import https
 from cluster.records import Action, BalancerProcess, Condition, ForwardTo, Listener, Rule
 from cluster.records.certificates import SECRETS, AcmeSettings, Certificate, PlacedOrder, host_refusal
 from journal.offers import Delete, Offer, Put
+from synod.api.elbv2.acme_budget import WINDOW_S, OverBudget, charge, payer_of, require_share_of_domain
+from synod.api.elbv2.acme_client import RETRY_AFTER_S_MAX, retry_after_s
+from synod.api.elbv2.certifier import Certifier, directory_of
+from synod.commands import expose
+from synod.compose.https import Site, sites_in
 from tests.cluster.naive import NaiveJournal, Refused
 
 HOST, NOW, DAY_S = "shop.example", 1e9, 86_400

@@ -6,13 +6,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from api.cloudwatch.health_alarms import HealthAlarms
 from cluster.alarms import built_in
 from cluster.status.backups import LATE_S, of_recovery, why_not_copied
 from cluster.status.processes import is_local
 from journal.model.backup_copies import Copy, copy_offer, read_copies
 from journal.model.servers import SERVERS, Server
 from journal.program.places import file_server_of, is_elsewhere, outlives_servers
+from synod.api.cloudwatch.health_alarms import HealthAlarms
 from synod.machine.sftp import parse_place
 from tests.agent.world import world
 from tests.support.controllers import run_controllers
@@ -82,7 +82,7 @@ def test_a_place_that_sftp_could_misread_is_refused(text):
 
 async def test_the_built_in_alarm_lasts_until_a_backup_is_copied(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr(
-        "api.cloudwatch.health_alarms.of_recovery",
+        "synod.api.cloudwatch.health_alarms.of_recovery",
         lambda _status, records, _now: of_recovery(status("10.0.0.1:1"), records, 0),
     )
     async with world(tmp_path) as here:

@@ -9,8 +9,6 @@ import trio
 
 from agent.decide.model import ContainerState
 from agent.decide.stamps import Stamps
-from api.core.queues import Queues
-from api.events import timing
 from cluster import keys
 from cluster.messages.offers import Stored
 from cluster.messages.records import Envelope, Queue, Sent
@@ -32,6 +30,8 @@ from journal.status import PeerStatus
 from journal.types import NodeId, Slot
 from schedulers.schedule.decide import RAN_EARLY, next_due, repair
 from schedulers.schedule.zones import zone_of
+from synod.api.core.queues import Queues
+from synod.api.events import timing
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.node_status import said
 from tests.support.schedulers.schedules import World

@@ -8,9 +8,6 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.auth import replays
-from api.elbv2.moves import MOVING
-from api.services import SERVICES
 from cluster import keys
 from cluster.controller import Controller, Result
 from cluster.controller.metrics import metrics_of
@@ -67,6 +64,9 @@ from schedulers.job import runs
 from schedulers.job.runs import task_id
 from schedulers.main import controllers
 from schedulers.service.secrets import FOLLOWS
+from synod.api.auth import replays
+from synod.api.elbv2.moves import MOVING
+from synod.server.services import SERVICES
 from tests.agent.world import world
 from tests.api.virtual import api_process
 from tests.harness.sets import in_ci
@@ -274,7 +274,7 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
     ):
         monkeypatch.setattr(f"api.{interval}", SWEEP_S)
     monkeypatch.setattr("cluster.status.machines.GRACE_S_DEFAULT", 0)
-    monkeypatch.setattr("api.cloudwatch.health_alarms.PAUSE_S", 0)
+    monkeypatch.setattr("synod.api.cloudwatch.health_alarms.PAUSE_S", 0)
     monkeypatch.setattr("cluster.measure.buckets.RENEW_S", SWEEP_S)
     async with every_controller(tmp_path) as (here, every):
         calling = ("log-mover", "certifier")  # their work is calls: see test_mover.py and test_https.py

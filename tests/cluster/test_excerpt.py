@@ -5,7 +5,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from api.commands import job_logs, job_outputs
 from cluster import keys, offers
 from cluster.ops import ClusterError
 from cluster.records import InstanceStatus, Task
@@ -16,6 +15,7 @@ from journal.errors import RevisionCompacted, Unavailable
 from journal.offers import Offer, Put
 from journal.pages import Page
 from synod.cli.in_process import _Local
+from synod.commands import job_logs, job_outputs
 from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import C, World
 from tests.support.schedulers.pools import PoolWorld

@@ -4,12 +4,12 @@ from collections import Counter
 
 import pytest
 
-from api.console import rows
 from cluster import keys
 from cluster.records import BalancerProcess, HealthStatus, LastStatus
 from cluster.state import ClusterState, Phase
 from cluster.status.health import State, balancer_health, service_health, task_health, tasks_health
 from journal.offers import Offer, Put
+from synod.api.console import rows
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.schedulers.traffic import settled
 from tests.support.work import calls_during

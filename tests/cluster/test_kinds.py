@@ -2,7 +2,6 @@
 
 import pytest
 
-from api.auth.policy.principals import user_key
 from cluster import keys
 from cluster.access.roles import Keys
 from cluster.codec import Record
@@ -12,6 +11,7 @@ from cluster.records import Slot, environments, events
 from cluster.secrets.task_keys import role_secret_key
 from journal.offers import Delete, Offer, Put
 from journal.security.records import revoked_key
+from synod.api.auth.policy.principals import user_key
 from tests.cluster.naive import NaiveJournal
 
 

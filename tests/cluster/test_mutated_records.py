@@ -18,17 +18,6 @@ from agent.decide.actions import Report, WriteDown
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.reconcile import reconcile
 from agent.decide.view import View
-from api.auth import replays
-from api.aws.arns import Arns
-from api.bundles.upkeep import BundleUpkeep
-from api.cloudwatch.composite_controller import CompositeController
-from api.cloudwatch.store import ExpiredBuckets, ExpiredMetrics
-from api.core.queues import Queues
-from api.core.settings import ApiSettings
-from api.ecs.sweep import Sweep
-from api.events.timers import RuleTimers
-from api.secretsmanager.secrets import Erasure
-from api.sqs.upkeep import Deduplication, Upkeep
 from balancer.aliases import with_aliases
 from balancer.aside import with_set_aside
 from balancer.config import config_of
@@ -47,6 +36,17 @@ from journal.offers import Delete, Offer, Put
 from journal.types import Revision
 from journal.versions import Record
 from schedulers.main import controllers
+from synod.api.auth import replays
+from synod.api.aws.arns import Arns
+from synod.api.bundles.upkeep import BundleUpkeep
+from synod.api.cloudwatch.composite_controller import CompositeController
+from synod.api.cloudwatch.store import ExpiredBuckets, ExpiredMetrics
+from synod.api.core.queues import Queues
+from synod.api.core.settings import ApiSettings
+from synod.api.ecs.sweep import Sweep
+from synod.api.events.timers import RuleTimers
+from synod.api.secretsmanager.secrets import Erasure
+from synod.api.sqs.upkeep import Deduplication, Upkeep
 from tests.cluster.examples import BALANCER, INSTANCE, NOW, RECORDS, REGISTRY, RUN, SERVING, C
 from tests.harness.sets import long
 from tests.support.cluster.mutations import mutations

@@ -5,7 +5,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from api.commands.session import Session
 from cluster import keys
 from cluster.fit.demands import BORROWED_VOLUMES
 from cluster.fit.feasible import Judge, Need
@@ -19,6 +18,7 @@ from journal.model.heartbeats import Heartbeat
 from synod.cli.api_client import KeyTarget
 from synod.cli.by_key import _received
 from synod.cli.failures import CommandFailed
+from synod.commands.session import Session
 from tests.support.api.tenants import Refused, shared_cluster
 
 OF_1_0_0 = ContainerInstance(

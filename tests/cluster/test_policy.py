@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from api.auth.policy.principals import AccessKey, User, user_key
 from cluster import keys, offers
 from cluster.access import policy, roles
 from cluster.access.policy import CONDITIONS, Roles
@@ -49,6 +48,7 @@ from journal.security.grants import grant_of
 from journal.security.identity import Role, identity
 from journal.security.policy import Caller
 from journal.types import Revision
+from synod.api.auth.policy.principals import AccessKey, User, user_key
 from tests.journal.security import roles_page
 from tests.support.cluster.records import DEFINITION, INSTANCE, TAKEN, TASK
 

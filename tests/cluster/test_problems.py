@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.cloudwatch.health_alarms import HealthAlarms
-from api.console.routes import DATA
 from cluster.alarms import alarms, built_in
 from cluster.records.alarms import BUILT_IN
 from cluster.status.nodes import of_nodes
 from cluster.status.problems import ProblemType, Source, current, of_alarm
 from journal.model.heartbeats import Heartbeat
 from journal.status import Alarm, NodeMember
+from synod.api.cloudwatch.health_alarms import HealthAlarms
+from synod.api.console.routes import DATA
 from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import wait_api
@@ -115,7 +115,9 @@ async def test_changing_figures_cost_no_commit_and_a_problem_that_is_gone_is_res
     tmp_path, autojump_clock, monkeypatch
 ):
     name = "synod:process/scheduler/s/controller"
-    report_as(monkeypatch, "api.cloudwatch.health_alarms", errors := ["failed 1 time", "so did another"])
+    report_as(
+        monkeypatch, "synod.api.cloudwatch.health_alarms", errors := ["failed 1 time", "so did another"]
+    )
     async with world(tmp_path) as here:
         for _api_process in range(2):
             here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])
@@ -133,7 +135,7 @@ async def test_changing_figures_cost_no_commit_and_a_problem_that_is_gone_is_res
 async def test_the_console_shows_the_nodes_problems_only_to_those_who_may_know(
     tmp_path, autojump_clock, monkeypatch
 ):
-    report_as(monkeypatch, "api.console.alerts", ["a key's error"])
+    report_as(monkeypatch, "synod.api.console.alerts", ["a key's error"])
     async with console(tmp_path) as page:
         for action, count in (("synod:DescribeJournal", 1), ("cloudwatch:DescribeAlarms", 1), ("ecs:*", 0)):
             page.who = user(("Allow", action, "*"))

@@ -5,8 +5,6 @@ from dataclasses import asdict
 import pytest
 
 from agent.docker.restarts import STOPPED
-from api.marathon.present import task_state
-from api.mesos.updates import end_of
 from cluster.ops import task_row
 from cluster.records import ContainerStatus, LastStatus, StopCode, Task, TaskStatus
 from cluster.records.jobs import Attempt, Outcome
@@ -14,6 +12,8 @@ from cluster.records.tasks import UNKNOWN_EXIT
 from cluster.state import At, TaskView
 from journal.types import Revision
 from schedulers.job.outcomes import ended
+from synod.api.marathon.present import task_state
+from synod.api.mesos.updates import end_of
 from synod.cli.tasks import _has_succeeded
 
 EXITED, NOT_STARTED = StopCode.ESSENTIAL_CONTAINER_EXITED, StopCode.TASK_FAILED_TO_START

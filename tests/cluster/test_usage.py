@@ -10,10 +10,6 @@ import pytest
 import structlog
 import trio
 
-from api.auth.policy.charging import TEAM, denied
-from api.aws.errors import ApiError
-from api.commands.session import Misused, Permissions
-from api.commands.top import get_usage
 from cluster.measure import gather
 from cluster.measure.gather import ASK_S, AT_ONCE_MAX, Gatherer, parse
 from cluster.measure.history import DAY_S, Query, Sample
@@ -25,6 +21,10 @@ from cluster.records import InstanceStatus
 from cluster.records.metrics import Metric
 from journal.http import Request
 from journal.security.identity import Role
+from synod.api.auth.policy.charging import TEAM, denied
+from synod.api.aws.errors import ApiError
+from synod.commands.session import Misused, Permissions
+from synod.commands.top import get_usage
 
 NOW = 1_800_000_001
 TASKS = {  # id: machine, service, team, CPU reserved, CPU used, seconds that it has run

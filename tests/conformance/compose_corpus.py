@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from api.compose.load import File, Loaded, Source, default_files, load
+from synod.compose.load import File, Loaded, Source, default_files, load
 
 RECORDED = Path(__file__).with_name("compose_models.jsonl")
 REFUSED = "refused, "

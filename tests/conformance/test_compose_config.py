@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.files.json_text import InputInvalid
+from synod.files.json_text import InputInvalid
 from tests.conformance.clients import program
 from tests.conformance.compose_corpus import ACCEPTED, INVALID, recorded
 

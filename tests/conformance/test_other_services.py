@@ -3,8 +3,8 @@
 import pytest
 from botocore.session import Session
 
-from api.auth.gate import Auth
-from api.services import SERVICES
+from synod.api.auth.gate import Auth
+from synod.server.services import SERVICES
 from tests.support.api.unsupported import application, refusal
 
 VALUES = {"KvsARN": "arn:aws:cloudfront::123456789012:key-value-store/abc"}

@@ -99,6 +99,6 @@ if __name__ == "__main__":
     for module in sys.argv[3:]:
         import_module(module)
     if sys.argv[2] == "api":
-        for service in import_module("api.services").SERVICES:
-            import_module("api.aws.model").load(service.name, service.version)
+        for service in import_module("synod.server.services").SERVICES:
+            import_module("synod.api.aws.model").load(service.name, service.version)
     run_and_exit(serve())

@@ -32,10 +32,11 @@ IMPORTS = {
     "node": f"{_PROGRAM} cluster.access.policy journal.program.node journal.program.node_metrics",
     "agent": f"{_PROGRAM} synod.cli.agent synod.cli.adopt agent.main {_CLIENT}",
     "scheduler": f"{_PROGRAM} schedulers.main {_CLIENT}",
-    "api": f"{_PROGRAM} api.main api.services api.elbv2.certifier api.metrics {_CLIENT}",
+    "api": f"{_PROGRAM} synod.server.main synod.server.services"
+    f" synod.api.elbv2.certifier synod.server.metrics {_CLIENT}",
     "balancer": f"{_PROGRAM} balancer.main {_CLIENT}",
-    "command": f"synod.cli.logs_exec synod.cli.in_process agent.client.logs api.core.calls {_CLIENT}"
-    " api.commands.jobs api.commands.services api.commands.tasks"
+    "command": f"synod.cli.logs_exec synod.cli.in_process agent.client.logs synod.api.core.calls {_CLIENT}"
+    " synod.commands.jobs synod.commands.services synod.commands.tasks"
     " synod.cli.job synod.cli.machine synod.cli.service botocore.session httpcore",
 }
 """What each server imports. A process imports the rest as it always does."""

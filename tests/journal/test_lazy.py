@@ -86,7 +86,7 @@ def test_lazy_dataclass_generates_only_the_methods_that_are_used():
 def test_every_lazy_dataclass_in_the_source_can_generate_its_init():
     """An invalid lazy dataclass would otherwise go unnoticed: it raises at its first use, not at import."""
     root = Path(lazy.__file__).parents[2]
-    packages = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod")
+    packages = ("journal", "cluster", "schedulers", "agent", "balancer", "synod")
     files = [file for package in packages for file in (root / package).rglob("*.py")]
     users = [file for file in files if "from journal.util.lazy import dataclass" in file.read_text()]
     assert len(users) > 300

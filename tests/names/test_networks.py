@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from api.stream.actions import action
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.containers.confinement import tenant_refusal
@@ -32,6 +31,7 @@ from cluster.records.tasks import JobTask, task_of
 from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
 from journal.offers import Rejected
 from schedulers.placement import Request, place
+from synod.api.stream.actions import action
 from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER
 from tests.support.volumes import definition as with_volume

@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from api import ecs, servicediscovery
-from api.core.calls import Call
-from api.services import BUILTIN
 from cluster import keys
 from cluster.iam import documents
 from cluster.records.names import Namespace, Registry
+from synod.api import ecs, servicediscovery
+from synod.api.core.calls import Call
+from synod.server.services import BUILTIN
 from tests.names.world import World
 
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from api.aws.errors import ApiError
-from api.ecs.names import check_names
 from cluster import keys
 from cluster.kinds import Kind
 from cluster.records import Service
 from cluster.records.protections import Acceptance
+from synod.api.aws.errors import ApiError
+from synod.api.ecs.names import check_names
 from tests.names.world import SHOP, WEB, C, World
 
 AT_AWS = "arn:aws:servicediscovery:eu-west-1:123456789012"

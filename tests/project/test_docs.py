@@ -98,7 +98,7 @@ def test_the_feature_map_names_modules_that_exist() -> None:
 def test_the_modules_that_a_package_lists_are_there() -> None:
     packages = [
         init
-        for top in ("journal", "cluster", "schedulers", "agent", "api", "synod")
+        for top in ("journal", "cluster", "schedulers", "agent", "synod")
         for init in sorted((ROOT / top).rglob("__init__.py"))
     ]
     listed = 0

@@ -61,7 +61,9 @@ def test_events_of_the_log_that_operators_are_told_of_are_logged(page: str) -> N
     subjects = "agent|cgroups|disk|http|instance|journal|leader|lease|members|node|peer|snapshot|space"
     named = set(re.findall(rf"`((?:{subjects})\.[a-z]+(?:_[a-z]+)*)`", text))
     sources = (
-        path for room in ("journal", "agent", "schedulers", "api") for path in (ROOT / room).rglob("*.py")
+        path
+        for room in ("journal", "agent", "schedulers", "synod/api")
+        for path in (ROOT / room).rglob("*.py")
     )
     logged = set(re.findall(r"\"([a-z]+\.[a-z_]+)\"", "".join(path.read_text() for path in sources)))
     assert not named - logged

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod")
+PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "synod")
 USERS_PAGES = ("README.md", "docs/[!c]*/**/*.md", "docs/**/*.py", "scripts/examples/**/*.py")
 """The manual without the concepts and contributing.md, which cite internals."""
 SHORT_NAMES = {"recipes": "journal.recipes", "offers": "cluster.offers", "keys": "cluster.keys"}

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from api.console.why import of_service
 from cluster import keys
 from cluster.fit.strategies import Item
 from cluster.kinds import Kind
@@ -21,6 +20,7 @@ from cluster.records.pools import (
 )
 from cluster.records.providers import Provider
 from journal.offers import Offer, Put
+from synod.api.console.why import of_service
 from tests.schedulers.service_world import ServiceWorld, within_bounds
 from tests.support.schedulers.jobs import SLOT, C, World
 from tests.support.schedulers.placement import plan, request, state_of

@@ -6,9 +6,9 @@ import re
 import pytest
 
 from agent.decide.traffic import Traffic
-from api.stream.actions import action
 from balancer.holds import Holds, releases
 from cluster.records import InstanceStatus, LastStatus, RolloutState
+from synod.api.stream.actions import action
 from tests.harness.sets import in_ci
 from tests.schedulers.balanced_world import ARN, DELAY_S
 from tests.support.schedulers.traffic import settled

@@ -10,8 +10,6 @@ import trio
 from agent.decide.model import Phase
 from agent.docker.restarts import STOPPED
 from agent.runtime import MemoryRuntime
-from api.cloudwatch.health_alarms import HealthAlarms
-from api.ecs.present import task_version
 from cluster import keys, offers
 from cluster.alarms import built_in
 from cluster.fit.demands import JOB_DIRECTORIES
@@ -22,6 +20,8 @@ from cluster.reports.metrics import metrics_of
 from cluster.status import workloads
 from cluster.status.health import State, service_health
 from schedulers.main import controllers
+from synod.api.cloudwatch.health_alarms import HealthAlarms
+from synod.api.ecs.present import task_version
 from tests.agent.world import CLUSTER, world
 from tests.schedulers.test_service_loop import create, is_steady, running, update
 from tests.support.controllers import run_controllers

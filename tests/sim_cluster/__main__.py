@@ -7,8 +7,8 @@ import sys
 from collections import Counter
 from functools import partial
 
-from api.aws.model import load
-from api.services import SERVICES
+from synod.api.aws.model import load
+from synod.server.services import SERVICES
 from tests.sim_cluster import faults, work
 from tests.sim_cluster.planted import BUGS
 from tests.sim_cluster.run import Options, simulate

@@ -8,10 +8,10 @@ from tempfile import TemporaryDirectory
 import pytest
 import trio
 
-from api.cloudwatch.health_alarms import HealthAlarms
 from cluster.controller.runtime import Runtime
 from cluster.feed import share
 from journal.security.vault import Vault
+from synod.api.cloudwatch.health_alarms import HealthAlarms
 from synod.testing.sim.determinism import hurry, sleep
 from tests.agent.world import World
 from tests.api.virtual import api_process

@@ -5,9 +5,9 @@ from functools import partial
 import pytest
 import trio
 
-from api.commands.services import _is_being_checked, listed
 from cluster.records.schedules import Overlap
 from cluster.status.health import service_health
+from synod.commands.services import _is_being_checked, listed
 from tests.sim_cluster.scenario import BAKE, baking, scenario
 
 pytestmark = pytest.mark.slow

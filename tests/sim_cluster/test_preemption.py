@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from api.auth.policy.charging import TEAM_TAG
 from schedulers.service.successors import why_no_release
+from synod.api.auth.policy.charging import TEAM_TAG
 from tests.sim_cluster.scenario import BAKE, scenario
 
 pytestmark = pytest.mark.slow

@@ -6,7 +6,6 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from api.auth.policy.charging import TEAM_TAG
 from cluster.controller import Context
 from cluster.records.container_hooks import DRAIN_LABEL, DRAIN_TIMEOUT_LABEL
 from schedulers.job.backlog import Backlog
@@ -15,6 +14,7 @@ from schedulers.job.services import awaits_successors
 from schedulers.losses import Absences
 from schedulers.pools.waiting import waiting
 from synod.admin.volumes import VolumeRefused, Volumes
+from synod.api.auth.policy.charging import TEAM_TAG
 from synod.cli.instance import _progress
 from tests.sim_cluster.engine import Engine
 from tests.sim_cluster.scenario import NO_BREAKER, scenario

@@ -5,11 +5,11 @@ from contextlib import nullcontext
 import pytest
 import trio
 
-from api.auth.policy.charging import TEAM_TAG
 from cluster import keys
 from cluster.reports import sql
 from cluster.reports.metrics import metrics_of
 from cluster.status.volume_rows import volume_rows
+from synod.api.auth.policy.charging import TEAM_TAG
 from tests.sim_cluster.scenario import baking, scenario
 
 pytestmark = pytest.mark.slow

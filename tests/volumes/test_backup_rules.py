@@ -14,7 +14,6 @@ import trio
 from agent.backups.restic import Restic, variables_of
 from agent.volumes import archive
 from agent.volumes.store import VolumeError
-from api.commands.backups import _changed, _hint, backup_rows
 from cluster import keys
 from cluster.controller import Context
 from cluster.keys import Kind
@@ -63,6 +62,7 @@ from cluster.storage.volumes import locate
 from journal.offers import Adjust, Put
 from schedulers.schedule.backups import ANSWER_S, LATE_S, RETRY_S, BackupController, trouble
 from synod.admin.volumes import VolumeRefused, Volumes
+from synod.commands.backups import _changed, _hint, backup_rows
 from tests.agent.world import CLUSTER
 from tests.support.api.tenants import Refused, shared_cluster
 

@@ -16,11 +16,11 @@ from agent.decide.volumes import INVENTORY_VOLUMES_MAX, may_replace, surveyed
 from agent.volumes import archive, tree
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.store import Send, VolumeError
-from api.compose.files import project_of
-from api.compose.load import File, Source, load
 from cluster.records import TaskDefinition, VolumeCopy, VolumeHome, VolumeInventory
 from cluster.records.pins import Pinned, pinned_volumes
 from journal.limits import Limits
+from synod.compose.files import project_of
+from synod.compose.load import File, Source, load
 from tests.harness.sets import long
 
 

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from api.stream.actions import action
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.controller import Context
@@ -33,6 +32,7 @@ from schedulers.dry_run import dry_run
 from schedulers.job.controller import JobController
 from schedulers.placement import Request, place
 from schedulers.service.reconcile import reconcile
+from synod.api.stream.actions import action
 from tests.cluster.naive import NaiveChange, NaiveCommit
 from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER, GRACE_S, ServiceWorld

@@ -16,10 +16,10 @@ from typing import Any
 import httpx
 import trio
 
-from api.commands.session import Session
 from scripts.bench.tasks.rows import Run, Work
 from synod.cli.common import Target
 from synod.cli.in_process import with_session
+from synod.commands.session import Session
 from synod.jobs.file import read_job
 from synod.local import LocalCluster
 from synod.local.api import wait_api

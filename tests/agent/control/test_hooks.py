@@ -20,8 +20,6 @@ from agent.decide.idleness import Idleness
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.post_start import WAITS, Progress
 from agent.sessions.command import CannotRun, Wanted
-from api.commands.service_edits import Edits, edited, empty_definition
-from api.commands.session import Misused
 from cluster.containers.confinement import tenant_refusal
 from cluster.fit.demands import HOOKS, demands_of
 from cluster.records import LastStatus, StopCode
@@ -36,6 +34,8 @@ from cluster.records.container_hooks import (
 from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions, HookCommand
 from cluster.state import At
 from journal.types import Revision
+from synod.commands.service_edits import Edits, edited, empty_definition
+from synod.commands.session import Misused
 from tests.agent.decide.test_reconcile import (
     DEFINITION,
     LOCAL,

@@ -12,7 +12,6 @@ from agent.control.shutdown import Exit
 from agent.decide.machine_end import DRAIN_S_MAX
 from agent.runtime import MemoryRuntime
 from agent.supervision.boot_notes import note_stop
-from api.mesos.updates import end_of
 from cluster import keys
 from cluster.offers.tasks import stopping
 from cluster.records import QueuedRun, StopCode
@@ -23,6 +22,7 @@ from cluster.status.health import State, last_failed, task_health
 from journal.offers import Delete, Offer, Put
 from journal.program.logs import get_logger
 from schedulers.job.outcomes import LOSSES_MAX, ended, following
+from synod.api.mesos.updates import end_of
 from tests.agent.decide.test_traffic import hold
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.schedulers.test_service_loop import Copies, create, is_steady

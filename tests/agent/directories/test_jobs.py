@@ -14,13 +14,13 @@ import pytest
 import structlog
 import trio
 
-from api.bundles.copies import confirmed
-from api.bundles.upkeep import BundleUpkeep
 from cluster.controller.runtime import Runtime
 from cluster.feed import share
 from cluster.kinds import Kind
 from cluster.records.jobs import StepProgress
 from cluster.storage.bundles import all_of
+from synod.api.bundles.copies import confirmed
+from synod.api.bundles.upkeep import BundleUpkeep
 from synod.cli.app import run
 from synod.cli.common import find_target, load_state, with_journal
 from synod.cli.job_fetch import Download

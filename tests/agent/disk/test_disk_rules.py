@@ -16,13 +16,13 @@ from agent.decide.disk import (
     refused_services,
     under_pressure,
 )
-from api.marathon import translate
-from api.marathon.spec import read_app
 from cluster import keys
 from cluster.records import Alive, TaskOverride
 from journal.limits import Limits
 from journal.offers import Offer, Put
 from journal.storage.sizing import scaled_limits
+from synod.api.marathon import translate
+from synod.api.marathon.spec import read_app
 from tests.harness.sets import long
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.agent.processes import local_task

@@ -19,9 +19,9 @@ from agent.host.folder import container_folder
 from agent.host.task_inputs import Giver, login_of, variables_of
 from agent.process.runtime import ProcessRuntime, beside_command
 from agent.task_hooks import HookRunner
-from api.services import SERVICES
 from cluster.records import EnvironmentFile, KeyValue, LogConfiguration, Secret
 from journal.client import Journal
+from synod.server.services import SERVICES
 from tests.support.agent.processes import ended, local_task
 from tests.support.api.callers import model_of
 

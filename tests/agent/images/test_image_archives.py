@@ -20,8 +20,6 @@ from agent.sessions.frames import FROM_AGENT, TO_AGENT, Frame, Kind
 from agent.store.manifest import Entry, Manifest, Type
 from agent.store.transfer import End
 from agent.volumes.channel import Channel
-from api.console.bundles import pass_transfer
-from api.console.images import check_size, read_up_to
 from cluster.containers.images import (
     KEEPS_IMAGES,
     built_name,
@@ -33,6 +31,8 @@ from cluster.containers.images import (
 from cluster.fit.demands import BUILT_IMAGES, demands_of
 from cluster.records import ContainerDefinition, ContainerInstance, InstanceStatus, TaskDefinition, attributes
 from journal.security.identity import Role
+from synod.api.console.bundles import pass_transfer
+from synod.api.console.images import check_size, read_up_to
 from tests.harness.sets import long
 
 DIGEST = f"sha256:{hashlib.sha256(b'layer').hexdigest()}"

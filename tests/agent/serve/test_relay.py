@@ -5,9 +5,6 @@ from contextlib import asynccontextmanager
 import trio
 
 from agent.serve.relay import REQUEST_BYTES_MAX, Relay
-from api.auth.presence import register
-from api.core.settings import ApiSettings
-from api.main import limits_of
 from cluster.kinds import Kind
 from cluster.secrets.task_keys import RELAYED
 from journal.http import Door, HttpServer, Reply, Request, listeners, text
@@ -15,6 +12,9 @@ from journal.program.logs import get_logger
 from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
+from synod.api.auth.presence import register
+from synod.api.core.settings import ApiSettings
+from synod.server.main import limits_of
 from tests.agent.world import world
 from tests.journal.security.identities import made
 

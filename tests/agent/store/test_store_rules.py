@@ -16,7 +16,6 @@ from agent.store.keeper import CACHED_S, BundleKeeper
 from agent.store.manifest import Entry, Manifest, StoreError, Type
 from agent.store.request import Name, Operation, agent_may
 from agent.store.transfer import Changed
-from api.bundles.upkeep import BundleUpkeep
 from cluster import keys
 from cluster.kinds import Kind
 from cluster.records import ContainerInstance, attributes, resources
@@ -26,6 +25,7 @@ from cluster.records.shares import Share
 from cluster.storage.bundles import KEEPS_FILES, UNUSED_S, all_of, files_key
 from journal.errors import Unavailable
 from journal.offers import Delete, Offer, Put
+from synod.api.bundles.upkeep import BundleUpkeep
 from tests.agent.directories.driven import step
 from tests.support.schedulers.jobs import World
 
@@ -194,8 +194,10 @@ async def test_the_warning_of_lost_files_says_what_needs_them(monkeypatch):
     world = World(1)
     for name, digest in (("other", "b" * 64), ("sum", DIGEST)):
         world.submit(name, world.step("s"), files=JobFiles(digest=digest))
-    monkeypatch.setattr("api.bundles.upkeep.add_copies", AsyncMock(return_value=([], "gone")))
-    monkeypatch.setattr("api.bundles.upkeep.BUNDLES", Mock(get=AsyncMock(return_value=Bundle(digest=DIGEST))))
+    monkeypatch.setattr("synod.api.bundles.upkeep.add_copies", AsyncMock(return_value=([], "gone")))
+    monkeypatch.setattr(
+        "synod.api.bundles.upkeep.BUNDLES", Mock(get=AsyncMock(return_value=Bundle(digest=DIGEST)))
+    )
     key = world.cluster, files_key(world.cluster, "", DIGEST).decode()
     with pytest.raises(StoreError, match="no machine has the files of job sum: gone"):
         await BundleUpkeep(60)._copy(Mock(feed=Mock(state=world.state)), key)
@@ -330,8 +332,8 @@ async def test_a_checkpoint_is_copied_only_for_the_agent_that_ran_its_attempt(
     [task] = world.running()
     saved = replace(SAVED, **{"team": "", "index": 0, "attempt": 1, **claim})
     key = Kind.CHECKPOINT.key(world.cluster, task.instance if writer == "runner" else writer, task.id)
-    monkeypatch.setattr("api.bundles.upkeep.add_copies", copy := AsyncMock(return_value=([], "")))
-    monkeypatch.setattr("api.bundles.upkeep.BUNDLES", Mock(get=AsyncMock(return_value=saved)))
+    monkeypatch.setattr("synod.api.bundles.upkeep.add_copies", copy := AsyncMock(return_value=([], "")))
+    monkeypatch.setattr("synod.api.bundles.upkeep.BUNDLES", Mock(get=AsyncMock(return_value=saved)))
     around = Mock(journal=Mock(scan=AsyncMock(return_value=Mock(items=()))), feed=Mock(state=world.state))
     await BundleUpkeep(60)._copy(around, (world.cluster, key.decode()))
     assert copy.called == is_copied

@@ -8,12 +8,12 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.auth.basic import read
-from api.auth.gate import Auth
-from api.auth.limits import Shares
-from api.auth.policy.principals import Attached, new_key, user_key
-from api.core.ports import Dialect, port
 from journal.http import Request, text
+from synod.api.auth.basic import read
+from synod.api.auth.gate import Auth
+from synod.api.auth.limits import Shares
+from synod.api.auth.policy.principals import Attached, new_key, user_key
+from synod.api.core.ports import Dialect, port
 from tests.support.api.signed import ELSEWHERE, HERE, KEY, SECRET, World, basic, caller_at, of_user, signed
 
 

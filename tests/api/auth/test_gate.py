@@ -9,12 +9,6 @@ from typing import Any
 
 import pytest
 
-from api.auth.gate import Auth
-from api.auth.limits import Shares
-from api.auth.policy.needs import Need
-from api.auth.policy.principals import KEY_PREFIX, Attached, User, secret_key, user_key
-from api.aws import signature
-from api.core.routes import Route, Visit
 from cluster import keys
 from cluster.records import ContainerDefinition, Task, TaskDefinition
 from cluster.secrets.task_keys import RELAYED, USERS, Session, role_secret_key
@@ -23,6 +17,12 @@ from journal.security.identity import identity
 from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
 from journal.types import Revision
+from synod.api.auth.gate import Auth
+from synod.api.auth.limits import Shares
+from synod.api.auth.policy.needs import Need
+from synod.api.auth.policy.principals import KEY_PREFIX, Attached, User, secret_key, user_key
+from synod.api.aws import signature
+from synod.api.core.routes import Route, Visit
 from tests.support.api.app import TARGET
 from tests.support.api.signed import (
     ELSEWHERE,

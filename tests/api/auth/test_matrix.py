@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from api import ecs
-from api.auth.policy.builtin import Builtin
-from api.core.calls import Service
-from api.services import SERVICES
+from synod.api import ecs
+from synod.api.auth.policy.builtin import Builtin
+from synod.api.core.calls import Service
+from synod.server.services import SERVICES
 from tests.support.api.callers import CALLERS, GIVEN, GROUP, USERS, arn, call_of, guarded
 
 FREE = "sts:GetCallerIdentity"
@@ -61,8 +61,8 @@ class Empty:
 
 @pytest.fixture(autouse=True)
 def only_rights(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("api.core.app.check", lambda _shape, _params: None)
-    monkeypatch.setattr("api.core.app.JournalOf", lambda _journal, _name: Empty())
+    monkeypatch.setattr("synod.api.core.app.check", lambda _shape, _params: None)
+    monkeypatch.setattr("synod.api.core.app.JournalOf", lambda _journal, _name: Empty())
 
 
 async def deviations(service: Service[Any], operations: Iterable[str]) -> list[str]:

@@ -11,11 +11,11 @@ import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
-from api.auth.policy.principals import Attached, Principal
-from api.core.ports import port
-from api.marathon.port import CALLS, Port
 from journal.http import Request
 from journal.offers import prefix_range
+from synod.api.auth.policy.principals import Attached, Principal
+from synod.api.core.ports import port
+from synod.api.marathon.port import CALLS, Port
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import signed_by
 from tests.support.api.marathon import app
@@ -200,8 +200,8 @@ async def test_a_tenants_app_is_charged_and_confined_and_a_role_names_a_team(tmp
 
 
 async def test_a_tenant_cannot_use_up_the_apps_or_the_service_ports(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.marathon.change.APPS_MAX", 4)
-    monkeypatch.setattr("api.marathon.change.SERVICE_PORTS", range(10_000, 10_010))
+    monkeypatch.setattr("synod.api.marathon.change.APPS_MAX", 4)
+    monkeypatch.setattr("synod.api.marathon.change.SERVICE_PORTS", range(10_000, 10_010))
     async with marathon(tmp_path) as it:
         with pytest.raises(Refused, match="its share of the 10 service ports"):
             await it.call("data", "POST", "apps", app("/data/a", ports=[0] * 6))

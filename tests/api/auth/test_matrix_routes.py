@@ -15,23 +15,24 @@ import trio
 from botocore.awsrequest import AWSRequest
 
 from agent.store.request import Name, Operation
-from api import commands, ecs
-from api.auth.policy.principals import Attached, Principal, User, user_key
-from api.aws.errors import NO_SHARE
-from api.aws.requests import credential
-from api.commands.session import function_of
-from api.core.app import RESET
-from api.core.routes import Visit
-from api.core.settings import FILES_PATH
-from api.ecs.arns import EcsArns
-from api.services import routes
-from api.stream.hub import Hub
-from api.stream.route import Stream
 from cluster.feed import share
 from cluster.records.bundles import Bundle
 from cluster.storage.bundles import files_key
 from journal.offers import Offer, Put
+from synod import commands
+from synod.api import ecs
+from synod.api.auth.policy.principals import Attached, Principal, User, user_key
+from synod.api.aws.errors import NO_SHARE
+from synod.api.aws.requests import credential
+from synod.api.core.app import RESET
+from synod.api.core.routes import Visit
+from synod.api.core.settings import FILES_PATH
+from synod.api.ecs.arns import EcsArns
+from synod.api.stream.hub import Hub
+from synod.api.stream.route import Stream
+from synod.commands.session import function_of
 from synod.jobs.file import read_job
+from synod.server.services import routes
 from tests.agent.world import CLUSTER
 from tests.support.api.blox_requests import of_blox
 from tests.support.api.callers import CALLERS, USERS, guarded, signed_by

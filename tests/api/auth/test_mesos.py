@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.auth.limits import Shares
-from api.mesos import calls, streams, tools
-from api.mesos.main import UNAVAILABLE_DELAY_S
 from cluster.offers import frameworks
 from journal.errors import JournalError
+from synod.api.auth.limits import Shares
+from synod.api.mesos import calls, streams, tools
+from synod.server.mesos import UNAVAILABLE_DELAY_S
 from tests.agent.world import CLUSTER
 from tests.harness.sets import in_ci
 from tests.support.api.mesos import accept, statuses, task_info, value

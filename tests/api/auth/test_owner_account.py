@@ -4,8 +4,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from api.auth.policy.principals import Attached
 from cluster.containers.confinement import AS_OWNER
+from synod.api.auth.policy.principals import Attached
 from tests.agent.world import CLUSTER
 from tests.support.api.batch import definition
 from tests.support.api.callers import arn

@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.auth import replays
-from api.auth.replays import KEEP_S, REPEAT_S, SIGNATURES, SWEEP_INTERVAL_S
-from api.core.routes import Route
 from journal.http import Reply
 from journal.offers import prefix_range
+from synod.api.auth import replays
+from synod.api.auth.replays import KEEP_S, REPEAT_S, SIGNATURES, SWEEP_INTERVAL_S
+from synod.api.core.routes import Route
 from tests.agent.world import world
 from tests.support.api.signed import NOW, World, signed
 from tests.support.controllers import run_controllers

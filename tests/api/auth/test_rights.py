@@ -5,19 +5,19 @@ from typing import Any
 
 import pytest
 
-from api import ecs, elbv2
-from api.auth.policy.needs import Need
-from api.auth.policy.principals import Attached, User
-from api.auth.policy.teams import NO_TEAMS
-from api.core.calls import Call, Service
-from api.ecs.log_groups import is_foreign
-from api.services import BUILTIN
 from cluster import keys
 from cluster.iam import documents
 from cluster.iam.documents import DocumentInvalid, Verdict, judge
 from cluster.records import ContainerDefinition, Secret, TaskDefinition
 from cluster.state import ClusterState
 from journal.types import Revision
+from synod.api import ecs, elbv2
+from synod.api.auth.policy.needs import Need
+from synod.api.auth.policy.principals import Attached, User
+from synod.api.auth.policy.teams import NO_TEAMS
+from synod.api.core.calls import Call, Service
+from synod.api.ecs.log_groups import is_foreign
+from synod.server.services import BUILTIN
 
 ACCOUNT = "123456789012"
 

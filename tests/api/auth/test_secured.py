@@ -19,8 +19,8 @@ from botocore.exceptions import ClientError
 from botocore.httpsession import URLLib3Session
 
 from agent.docker.api import DockerApi
-from api.auth.policy.builtin import allow
 from cluster.iam.trust import OF_TASKS
+from synod.api.auth.policy.builtin import allow
 from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import wait_api

@@ -6,13 +6,6 @@ from itertools import permutations
 import pytest
 import trio
 
-from api.auth.policy.builtin import allow
-from api.auth.policy.needs import Need
-from api.auth.policy.principals import Attached, Principal, User, user_key
-from api.auth.policy.teams import overlap
-from api.ecs.log_groups import owns
-from api.logs.groups import owner_of
-from api.services import BUILTIN
 from cluster.containers.confinement import tenant_refusal
 from cluster.containers.images import built_name
 from cluster.iam.documents import Statement, Verdict, judge
@@ -20,6 +13,13 @@ from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition, TaskDefinition
 from journal.offers import Offer, Put
 from synod.admin import users
+from synod.api.auth.policy.builtin import allow
+from synod.api.auth.policy.needs import Need
+from synod.api.auth.policy.principals import Attached, Principal, User, user_key
+from synod.api.auth.policy.teams import overlap
+from synod.api.ecs.log_groups import owns
+from synod.api.logs.groups import owner_of
+from synod.server.services import BUILTIN
 from tests.agent.world import world
 from tests.support.api.tenants import Refused, allowing, shared_cluster
 

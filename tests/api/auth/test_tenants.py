@@ -13,13 +13,13 @@ import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
-from api import commands
-from api.auth.policy import tenants
-from api.services import SERVICES
 from cluster import offers
 from cluster.records import QueuedRun
 from journal.offers import prefix_range
+from synod import commands
+from synod.api.auth.policy import tenants
 from synod.jobs.file import read_job
+from synod.server.services import SERVICES
 from tests.agent.world import CLUSTER
 from tests.api.auth.test_matrix_routes import REFUSED, of_commands
 from tests.support.api.blox_requests import of_blox
@@ -241,7 +241,7 @@ async def test_the_console_shows_a_tenant_no_definition_of_another(tmp_path, aut
 async def test_planted_holes_are_caught(tmp_path, autojump_clock, monkeypatch):
     async with shared_cluster(tmp_path) as it:
         work = await work_of(it, "zebra", "zebra")
-        monkeypatch.setattr("api.ecs.tasks.only_teams", lambda *_: None)
+        monkeypatch.setattr("synod.api.ecs.tasks.only_teams", lambda *_: None)
         monkeypatch.setattr(
             tenants, "ON_CLUSTER", {*tenants.ON_CLUSTER, "ecs:UpdateCluster", "ecs:ListTagsForResource"}
         )

@@ -7,8 +7,8 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
-from api.autoscaling import tracking
 from cluster.records.scaling import Measure, Tracking
+from synod.api.autoscaling import tracking
 from tests.api.world import KEYS, define
 from tests.support.api.unenforced import accept_in
 from tests.support.waiting import until

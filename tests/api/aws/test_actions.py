@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-import api
-from api.aws.actions import WITHOUT_OPERATION, mistake_in
-from api.services import BUILTIN
+import synod
+from synod.api.aws.actions import WITHOUT_OPERATION, mistake_in
+from synod.server.services import BUILTIN
 from tests.api.virtual import Client, Failed
 from tests.support.api.served import served
 
@@ -55,7 +55,7 @@ def test_other_mistakes_are_left_to_the_documents_reader(document):
 
 def test_every_action_that_the_api_checks_can_be_denied():
     assert WITHOUT_OPERATION.keys() == {*BUILTIN.services, "sts"}
-    source = "".join(path.read_text() for path in Path(api.__file__).parent.rglob("*.py"))
+    source = "".join(path.read_text() for path in Path(synod.__file__).parent.rglob("*.py"))
     named = set(re.findall(rf'"((?:{"|".join(WITHOUT_OPERATION)}):[A-Z]\w+)"', source))
     no_actions = {"synod:Namespace", "ecs:List"}
     assert [action for action in named - no_actions if mistake_in(denying(action))] == []

@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-from api.aws import errors, tags
-from api.aws.errors import ApiError
-from api.aws.pages import Paging, paging_of
-from api.core.calls import Call
 from cluster.arn import Arn, name_in
 from cluster.records import Tag
+from synod.api.aws import errors, tags
+from synod.api.aws.errors import ApiError
+from synod.api.aws.pages import Paging, paging_of
+from synod.api.core.calls import Call
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
 

@@ -3,9 +3,9 @@
 import pytest
 from botocore.model import ServiceModel
 
-from api.aws import sqs
-from api.aws.model import load
-from api.services import SERVICES
+from synod.api.aws import sqs
+from synod.api.aws.model import load
+from synod.server.services import SERVICES
 from tests.support.api.models import LOADER
 
 

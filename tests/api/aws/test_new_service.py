@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 from botocore.loaders import Loader
 
-import api
-from api.auth.audit import ApiAudit
-from api.auth.policy.builtin import Builtin, Permissions
-from api.auth.policy.needs import Need
-from api.aws import errors, tags
-from api.aws.arns import Arns
-from api.aws.parameters import acts_on, handlers_in
-from api.core.app import App
-from api.core.calls import Service
-from api.services import SERVICES
 from cluster.codec import Record
 from cluster.update import Table
+from synod import api
+from synod.api.auth.audit import ApiAudit
+from synod.api.auth.policy.builtin import Builtin, Permissions
+from synod.api.auth.policy.needs import Need
+from synod.api.aws import errors, tags
+from synod.api.aws.arns import Arns
+from synod.api.aws.parameters import acts_on, handlers_in
+from synod.api.core.app import App
+from synod.api.core.calls import Service
+from synod.server.services import SERVICES
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with
 
@@ -132,9 +132,9 @@ async def test_a_service_from_outside_gets_all_of_the_kit(tmp_path, monkeypatch,
 def test_the_core_names_no_service() -> None:
     """Neither in an import nor in a string, docstrings aside."""
     root, names = Path(api.__file__).parent, "|".join(service.name for service in SERVICES)
-    for file in (root / "main.py", root / "auth/audit.py", *(root / "core").glob("*.py")):
+    for file in (root / "../server/main.py", root / "auth/audit.py", *(root / "core").glob("*.py")):
         nodes = list(ast.walk(ast.parse(file.read_text())))
         docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
         texts = [str(it.value) for it in nodes if isinstance(it, ast.Constant) and it not in docstrings]
         texts += [node.module for node in nodes if isinstance(node, ast.ImportFrom)]
-        assert not [text for text in texts if re.search(rf"(^|:|^api\.)({names})($|[:.])", text)], file
+        assert not [text for text in texts if re.search(rf"(^|:|^synod\.api\.)({names})($|[:.])", text)], file

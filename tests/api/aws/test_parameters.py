@@ -8,11 +8,11 @@ import pytest
 from botocore.loaders import Loader
 from botocore.model import ServiceModel
 
-from api.aws import model as models
-from api.aws.model import load
-from api.aws.parameters import Declared, Exemption, acts_on, declared_by, members_of
-from api.core.calls import Service
-from api.services import SERVICES
+from synod.api.aws import model as models
+from synod.api.aws.model import load
+from synod.api.aws.parameters import Declared, Exemption, acts_on, declared_by, members_of
+from synod.api.core.calls import Service
+from synod.server.services import SERVICES
 from tests.agent.world import world
 from tests.api import virtual
 from tests.api.virtual import Client, Failed, api_process
@@ -73,7 +73,7 @@ async def test_what_a_newer_botocore_adds_is_refused_by_name(tmp_path, monkeypat
         newer["shapes"][shape]["members"]["novelty"] = {"shape": "String"}
     monkeypatch.setattr(virtual, "_model", lambda _name: ServiceModel(newer, "ecs"))
     monkeypatch.setattr(
-        "api.core.app.load",
+        "synod.api.core.app.load",
         lambda name, version: models._model(name, newer) if name == "ecs" else load(name, version),
     )
     async with world(tmp_path) as here, api_process(here) as app:

@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 import pytest
 
-from api.aws.errors import ApiError, server, throttled
-from api.aws.pages import page
-from api.aws.protocols.json import dump, load
-from api.core.settings import ApiSettings
-from api.ecs.arns import EcsArns, Named
-from api.ecs.definitions import cpu_units, memory_mib
+from synod.api.aws.errors import ApiError, server, throttled
+from synod.api.aws.pages import page
+from synod.api.aws.protocols.json import dump, load
+from synod.api.core.settings import ApiSettings
+from synod.api.ecs.arns import EcsArns, Named
+from synod.api.ecs.definitions import cpu_units, memory_mib
 
 ARNS = EcsArns("eu-west-3", "123456789012")
 PREFIX = "arn:aws:ecs:eu-west-3:123456789012:"

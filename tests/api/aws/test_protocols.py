@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 from botocore.model import ServiceModel
 
-from api.aws import requests
-from api.aws.errors import ApiError
-from api.aws.model import Operation, load
-from api.aws.requests import Credential
-from api.aws.shapes import answer
+from synod.api.aws import requests
+from synod.api.aws.errors import ApiError
+from synod.api.aws.model import Operation, load
+from synod.api.aws.requests import Credential
+from synod.api.aws.shapes import answer
 from tests.harness.sets import in_ci
 from tests.support.api.models import LOADER
 from tests.support.api.wire import received, sent

@@ -5,12 +5,12 @@ from urllib.parse import urlencode
 
 import pytest
 
-from api.aws import requests
-from api.aws.errors import ApiError
-from api.aws.model import load
-from api.aws.requests import Credential
-from api.aws.shapes import check
 from journal.http import Request
+from synod.api.aws import requests
+from synod.api.aws.errors import ApiError
+from synod.api.aws.model import load
+from synod.api.aws.requests import Credential
+from synod.api.aws.shapes import check
 from tests.harness.sets import in_ci
 
 MODELS = [load(name) for name in ("ecs", "sts", "logs", "elbv2", "elb", "batch", "route53", "ec2")]

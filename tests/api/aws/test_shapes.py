@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from api.aws.errors import ApiError
-from api.aws.model import load
-from api.aws.shapes import answer, check
+from synod.api.aws.errors import ApiError
+from synod.api.aws.model import load
+from synod.api.aws.shapes import answer, check
 from tests.support.api.shapes import dummy
 
 OPERATIONS = load("ecs").operations

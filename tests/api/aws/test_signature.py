@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from api.aws import signature
-from api.aws.errors import ApiError
 from journal.http import Request
+from synod.api.aws import signature
+from synod.api.aws.errors import ApiError
 from tests.api.aws.vectors import ACCESS_KEY, AT, HEADER, HOST, PRESIGNED, SCOPE, SECRET, Vector
 
 NOW = datetime(2015, 8, 30, 12, 36, tzinfo=UTC).timestamp()

@@ -7,13 +7,13 @@ from itertools import permutations, product
 import pytest
 import trio
 
-from api.ecs import SERVICE as ECS
 from cluster import keys, offers
 from cluster.kinds import Kind
 from cluster.records import Alive, attributes
 from cluster.records.batch import JobQueue
 from cluster.records.shares import HoldGuard
 from cluster.records.vpcs import SecurityGroup
+from synod.api.ecs import SERVICE as ECS
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.batch.test_batch_translation import AWSLOGS, on, serving
 from tests.api.test_job_triggers import TIMES, cause_event, rule
@@ -303,7 +303,7 @@ async def test_a_full_environment_overflows_within_its_cluster(tmp_path, autojum
 async def test_waiting_jobs_and_children_count_as_load(
     tmp_path, autojump_clock, monkeypatch, sizes, expected
 ):
-    monkeypatch.setattr("api.batch.choice.JOBS_WEIGHED_MAX", 3)
+    monkeypatch.setattr("synod.api.batch.choice.JOBS_WEIGHED_MAX", 3)
     async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         for name, vcpus in (("data-a", 1), ("data-b", 2)):
             await it.aws("data", f"batch:{CREATE}", **managed(name, "EC2", maxvCpus=vcpus))

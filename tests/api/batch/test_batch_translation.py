@@ -8,14 +8,6 @@ from functools import partial
 import pytest
 import trio
 
-from api.auth.gate import OPEN
-from api.auth.policy.principals import ROOT, Attached, Principal, User
-from api.auth.policy.teams import Teams
-from api.batch.sweep import Sweep
-from api.commands.events import event_row
-from api.ecs.arns import EcsArns
-from api.services import BUILTIN
-from api.stream.reading import read_after
 from cluster import keys
 from cluster.containers.runtimes import needs_container, processes_under, runtime_for
 from cluster.kinds import Kind
@@ -24,7 +16,15 @@ from cluster.records.shares import Share
 from journal.offers import Delete, Offer
 from schedulers.job import why
 from schedulers.main import controllers
+from synod.api.auth.gate import OPEN
+from synod.api.auth.policy.principals import ROOT, Attached, Principal, User
+from synod.api.auth.policy.teams import Teams
+from synod.api.batch.sweep import Sweep
+from synod.api.ecs.arns import EcsArns
+from synod.api.stream.reading import read_after
 from synod.cli.events import line
+from synod.commands.events import event_row
+from synod.server.services import BUILTIN
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.events.world import assert_translates
 from tests.api.virtual import Client, Failed, api_process

@@ -9,16 +9,16 @@ import pytest
 import trio
 
 from agent.decide import model
-from api.blox import daemon, state
-from api.blox.rest import dialect
-from api.core.ports import port
-from api.ecs.arns import EcsArns
-from api.services import BUILTIN
-from api.stream.hub import Hub
 from cluster.state import Phase
 from journal.http import Request
 from journal.program.logs import get_logger
 from schedulers.main import controllers
+from synod.api.blox import daemon, state
+from synod.api.blox.rest import dialect
+from synod.api.core.ports import port
+from synod.api.ecs.arns import EcsArns
+from synod.api.stream.hub import Hub
+from synod.server.services import BUILTIN
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.virtual import Client, Failed, api_process, call_with, pin_digests
 from tests.support.api.rivals import always_two, scheduler_count
@@ -189,8 +189,8 @@ async def test_an_invalid_environment_is_named_unlisted_and_deletable(tmp_path, 
 
 
 async def test_a_team_creates_half_of_the_environments(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.blox.daemon.ENVIRONMENTS_MAX", 2)
-    monkeypatch.setattr("api.auth.policy.teams.Teams.owner", lambda _, name: name)
+    monkeypatch.setattr("synod.api.blox.daemon.ENVIRONMENTS_MAX", 2)
+    monkeypatch.setattr("synod.api.auth.policy.teams.Teams.owner", lambda _, name: name)
     async with serving(tmp_path, "a") as blox:
         await blox("POST", "environments", NEW)
         with pytest.raises(Failed, match=f"Team {CLUSTER} has used its share of the 2 environments"):

@@ -2,12 +2,12 @@
 
 import pytest
 
-from api.cloudwatch.alarm_rules import PATIENCE_S, Reading, decide, end_at, window
 from cluster.measure.buckets import tier_for
 from cluster.measure.depths import VISIBLE, Depth, Depths
 from cluster.messages.backlog import Counts
 from cluster.records.alarms import AlarmState, Comparison, MissingData, StateValue
 from cluster.records.metrics import Metric, MetricQuery
+from synod.api.cloudwatch.alarm_rules import PATIENCE_S, Reading, decide, end_at, window
 from tests.support.alarms import alarm
 
 END = 6_000.0

@@ -8,10 +8,6 @@ import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
-from api.cloudwatch.alarm_controller import INCOMPLETE, AlarmController
-from api.ecs.arns import EcsArns
-from api.stream.event import Type
-from api.stream.reading import read_after
 from cluster.alarms import alarms
 from cluster.alarms.alarms import HISTORY_MAX, find, set_state
 from cluster.measure.model import Point, Series, in_periods
@@ -19,6 +15,10 @@ from cluster.measure.reader import Reader
 from cluster.records.alarms import AlarmState
 from journal.client import OfferRejected
 from journal.offers import prefix_range
+from synod.api.cloudwatch.alarm_controller import INCOMPLETE, AlarmController
+from synod.api.ecs.arns import EcsArns
+from synod.api.stream.event import Type
+from synod.api.stream.reading import read_after
 from tests.agent.world import CLUSTER, world
 from tests.api.virtual import Client, Failed, api_process
 from tests.support.alarms import alarm
@@ -160,7 +160,7 @@ async def test_a_decision_does_not_outlive_what_it_was_made_from(tmp_path, autoj
 async def test_a_silent_machine_clears_no_alarm_and_a_failing_read_delays_no_other(
     tmp_path, autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr("api.cloudwatch.alarm_rules.PATIENCE_S", 60)
+    monkeypatch.setattr("synod.api.cloudwatch.alarm_rules.PATIENCE_S", 60)
     gauges = Gauges()
     gauges.values, gauges.hangs = {"errors": 9}, {"calls"}
     async with watched(tmp_path, gauges) as (_, call):
@@ -181,7 +181,7 @@ async def test_a_silent_machine_clears_no_alarm_and_a_failing_read_delays_no_oth
 async def test_a_copy_that_cannot_read_leaves_the_state_to_one_that_can(
     tmp_path, autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr("api.cloudwatch.alarm_rules.PATIENCE_S", 20)
+    monkeypatch.setattr("synod.api.cloudwatch.alarm_rules.PATIENCE_S", 20)
     seeing, blind = Gauges(), Gauges()
     seeing.values, blind.complete = {"errors": 1}, False
     async with watched(tmp_path, seeing, blind) as (_, call):
@@ -193,7 +193,7 @@ async def test_a_copy_that_cannot_read_leaves_the_state_to_one_that_can(
 async def test_an_incomplete_reading_holds_an_alarm_for_as_long_as_it_proves_it(
     tmp_path, autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr("api.cloudwatch.alarm_rules.PATIENCE_S", 20)
+    monkeypatch.setattr("synod.api.cloudwatch.alarm_rules.PATIENCE_S", 20)
     gauges = Gauges()
     gauges.values, gauges.complete = {"errors": 9}, False
     async with watched(tmp_path, gauges) as (_, call):
@@ -204,8 +204,8 @@ async def test_an_incomplete_reading_holds_an_alarm_for_as_long_as_it_proves_it(
 
 
 async def test_a_teams_alarm_does_not_wait_for_all_of_anothers(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.cloudwatch.alarm_controller.READS_AT_ONCE", 1)
-    monkeypatch.setattr("api.cloudwatch.alarm_controller.READ_TIMEOUT_S", 2)
+    monkeypatch.setattr("synod.api.cloudwatch.alarm_controller.READS_AT_ONCE", 1)
+    monkeypatch.setattr("synod.api.cloudwatch.alarm_controller.READ_TIMEOUT_S", 2)
     gauges = Gauges()
     gauges.values, gauges.hangs = {"errors": 9}, {"calls"}
     async with watched(tmp_path, gauges) as (here, call):
@@ -287,7 +287,7 @@ async def test_what_cannot_work_is_refused(tmp_path, autojump_clock, monkeypatch
                 await call("PutMetricAlarm", AlarmName="a", **params)
         with pytest.raises(Failed, match="ResourceNotFound: "):
             await call("SetAlarmState", AlarmName="a", StateValue="OK", StateReason="")
-        monkeypatch.setattr("api.cloudwatch.alarms.ALARMS_MAX", 1)
+        monkeypatch.setattr("synod.api.cloudwatch.alarms.ALARMS_MAX", 1)
         await call("PutMetricAlarm", AlarmName="a", **SIMPLE)
         await call("PutMetricAlarm", AlarmName="a", **MATH)
         with pytest.raises(Failed, match="LimitExceeded"):

@@ -5,10 +5,10 @@ from contextlib import suppress
 import pytest
 import trio
 
-from api.cloudwatch.composite_controller import CompositeController
 from cluster.alarms import composites
 from journal.client import OfferRejected
 from journal.offers import prefix_range
+from synod.api.cloudwatch.composite_controller import CompositeController
 from tests.api.cloudwatch.test_alarms import SIMPLE, events_of, history, watched
 from tests.api.virtual import Failed
 from tests.support.controllers import run_controllers
@@ -63,7 +63,7 @@ async def test_two_copies_follow_the_children_through_no_state_that_never_held(t
 
 
 async def test_what_cannot_be_evaluated_is_refused(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.cloudwatch.alarms.COMPOSITES_MAX", 2)
+    monkeypatch.setattr("synod.api.cloudwatch.alarms.COMPOSITES_MAX", 2)
     async with watched(tmp_path) as (here, call):
         await call("PutMetricAlarm", AlarmName="a", **SIMPLE)
         await put(call, "b", "OK(a)")

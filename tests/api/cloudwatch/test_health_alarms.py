@@ -5,8 +5,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from api.cloudwatch.health_alarms import HealthAlarms
-from api.events import pings
 from cluster import offers
 from cluster.alarms import alarms, built_in
 from cluster.records.events import Endpoint, Webhook, webhook_key
@@ -16,6 +14,8 @@ from cluster.status import workloads
 from cluster.status.nodes import of_nodes
 from cluster.status.problems import ProblemType
 from journal.status import Alarm
+from synod.api.cloudwatch.health_alarms import HealthAlarms
+from synod.api.events import pings
 from tests.agent.world import world
 from tests.api.cloudwatch.test_built_in import report
 from tests.api.virtual import api_process
@@ -68,8 +68,8 @@ async def test_one_alarm_stands_for_all_beyond_the_limit(tmp_path, autojump_cloc
     def raised(state):
         return sorted(name.rpartition("/")[2] for name in built_in.raised(state))
 
-    monkeypatch.setattr("api.cloudwatch.health_alarms.RAISED_MAX", 2)
-    monkeypatch.setattr("api.cloudwatch.health_alarms.of_state", verdicts)
+    monkeypatch.setattr("synod.api.cloudwatch.health_alarms.RAISED_MAX", 2)
+    monkeypatch.setattr("synod.api.cloudwatch.health_alarms.of_state", verdicts)
     async with world(tmp_path) as here:
         await here.journal.offer(offers.create_cluster("c"))
         here.nursery.start_soon(run_controllers, here.journal, [HealthAlarms()])

@@ -9,10 +9,6 @@ from typing import Any
 import pytest
 import trio
 
-from api.auth.policy.teams import Teams
-from api.cloudwatch import putting, store
-from api.cloudwatch.sources import sampler_of
-from api.core.app import App
 from cluster.controller.runtime import Runtime
 from cluster.feed import share
 from cluster.measure import queues
@@ -20,6 +16,10 @@ from cluster.measure.buckets import POINTS, TIERS
 from cluster.measure.reader import open_reader
 from cluster.measure.stored import METRICS
 from journal.offers import prefix_range
+from synod.api.auth.policy.teams import Teams
+from synod.api.cloudwatch import putting, store
+from synod.api.cloudwatch.sources import sampler_of
+from synod.api.core.app import App
 from tests.agent.world import World, world
 from tests.api.virtual import Client, Failed, api_process
 
@@ -306,7 +306,7 @@ async def test_one_metric_is_deleted_without_a_scan(tmp_path, autojump_clock, mo
 
 
 async def test_metric_math_has_a_rate(tmp_path, autojump_clock, monkeypatch) -> None:
-    monkeypatch.setattr("api.cloudwatch.reading.STEPS_BURST", 2_000)
+    monkeypatch.setattr("synod.api.cloudwatch.reading.STEPS_BURST", 2_000)
     async with watched(tmp_path) as (_, watch):
         get = partial(watch.call, "GetMetricData", StartTime=NOW - DAY / 2, EndTime=NOW)
         math = [{"Id": "e", "Expression": "TIME_SERIES(1) + 1"}]
@@ -319,7 +319,7 @@ async def test_metric_math_has_a_rate(tmp_path, autojump_clock, monkeypatch) -> 
 
 
 async def test_math_is_charged_by_the_period_of_its_inputs(tmp_path, autojump_clock, monkeypatch) -> None:
-    monkeypatch.setattr("api.cloudwatch.reading.STEPS_BURST", 2_000)
+    monkeypatch.setattr("synod.api.cloudwatch.reading.STEPS_BURST", 2_000)
     hourly = stat("m")
     hourly["MetricStat"]["Period"] = 3_600
     math = [hourly, {"Id": "e", "Expression": "m + 1"}]

@@ -6,7 +6,7 @@ import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
-from api.cloudwatch import SERVICE
+from synod.api.cloudwatch import SERVICE
 from synod.cli.alarm import _cells
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import call_of, signed_by

@@ -12,13 +12,13 @@ import pytest
 from botocore.awsrequest import AWSRequest
 from botocore.config import Config
 
-from api import cloudwatch
-from api.aws import requests
-from api.aws.errors import ApiError
-from api.aws.model import load
-from api.aws.protocols import CBOR, cbor
-from api.aws.shapes import answer
 from journal.http import Request
+from synod.api import cloudwatch
+from synod.api.aws import requests
+from synod.api.aws.errors import ApiError
+from synod.api.aws.model import load
+from synod.api.aws.protocols import CBOR, cbor
+from synod.api.aws.shapes import answer
 from tests.agent.world import CLUSTER
 from tests.api.world import KEYS
 from tests.support.api.callers import guarded, model_of, signed_by

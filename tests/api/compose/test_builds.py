@@ -2,9 +2,9 @@
 
 import pytest
 
-from api.compose.builds import builds_of, with_images
-from api.compose.load import File, Source, load
-from api.files.shape import Unfit
+from synod.compose.builds import builds_of, with_images
+from synod.compose.load import File, Source, load
+from synod.files.shape import Unfit
 
 
 def model(text):

@@ -9,10 +9,10 @@ from contextlib import suppress
 import pytest
 import yaml
 
-from api.compose.builds import builds_of
-from api.compose.load import File, Source, default_files, load
-from api.files.json_text import InputInvalid
-from api.files.shape import Unfit
+from synod.compose.builds import builds_of
+from synod.compose.load import File, Source, default_files, load
+from synod.files.json_text import InputInvalid
+from synod.files.shape import Unfit
 from tests.conformance.compose_corpus import ACCEPTED, INVALID, REFUSED, recorded
 from tests.harness.sets import in_ci
 

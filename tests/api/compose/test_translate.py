@@ -9,12 +9,6 @@ from typing import Any
 
 import pytest
 
-from api.aws import model, shapes
-from api.compose.load import File, Source, load, schema
-from api.compose.project import Member, ProjectSpec
-from api.compose.translate import Translated, translate
-from api.compose.translate.grants import SecretFile
-from api.files.shape import Unfit
 from cluster.containers.confinement import tenant_refusal
 from cluster.containers.runtimes import needs_container
 from cluster.containers.sandbox import refusal
@@ -27,6 +21,12 @@ from cluster.records.container_options import File as Copied
 from cluster.records.pins import pinned_volumes
 from cluster.records.services import Condition, Dependency, Restart
 from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL
+from synod.api.aws import model, shapes
+from synod.compose.load import File, Source, load, schema
+from synod.compose.project import Member, ProjectSpec
+from synod.compose.translate import Translated, translate
+from synod.compose.translate.grants import SecretFile
+from synod.files.shape import Unfit
 from tests.harness.sets import in_ci
 
 

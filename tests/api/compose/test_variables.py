@@ -6,9 +6,9 @@ from contextlib import suppress
 
 import pytest
 
-from api.compose.load import File, Source, load
-from api.compose.load.variables import Interpolation
-from api.files.shape import Unfit
+from synod.compose.load import File, Source, load
+from synod.compose.load.variables import Interpolation
+from synod.files.shape import Unfit
 from tests.harness.sets import in_ci
 
 SHELL = {"SET": "v", "EMPTY": "", "DOLLAR": "$SET"}

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import trio
 
-from api.console import addresses
-from api.console.viewer import Viewer
-from api.ecs.arns import EcsArns
 from cluster import keys
 from cluster.records import NetworkBinding
 from journal.offers import Offer, Put
+from synod.api.console import addresses
+from synod.api.console.viewer import Viewer
+from synod.api.ecs.arns import EcsArns
 from tests.agent.world import CLUSTER
 from tests.support.api.console import user
 from tests.support.api.tenants import shared_cluster

@@ -5,7 +5,7 @@ import json
 import pytest
 import trio
 
-from api.console.settings import without_passwords
+from synod.api.console.settings import without_passwords
 from tests.support.api.console import console, user
 
 

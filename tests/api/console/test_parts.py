@@ -5,8 +5,8 @@ import tomllib
 
 import pytest
 
-from api.console import files, wire
-from api.console.screen import CELL_CHARACTERS_MAX, Screen
+from synod.api.console import files, wire
+from synod.api.console.screen import CELL_CHARACTERS_MAX, Screen
 from tests.harness.sets import in_ci
 
 
@@ -26,7 +26,7 @@ def test_the_screen_has_styles_and_keeps_what_scrolled_away():
 @pytest.mark.parametrize("rounds", in_ci(1, [500, 5_000]))
 def test_no_output_breaks_the_screen_or_lets_it_grow(rounds, monkeypatch):
     kept = rounds // 100
-    monkeypatch.setattr("api.console.screen.SCROLLBACK_LINES", kept)
+    monkeypatch.setattr("synod.api.console.screen.SCROLLBACK_LINES", kept)
     screen, rng = Screen(4, 10), random.Random(0)
     pieces = [b"\x1b[", b"\x1b[?", b"\x1b", b"9999", b"1;", b"\n", "\u0301".encode() * 200, "界".encode()]
     for _ in range(rounds):
@@ -44,5 +44,5 @@ def test_numbers_that_browsers_cannot_read_are_null():
 def test_every_file_is_package_data():
     package = files.FOLDER.parent
     config = tomllib.loads((package.parents[1] / "pyproject.toml").read_text())
-    patterns = config["tool"]["setuptools"]["package-data"]["api.console"]
+    patterns = config["tool"]["setuptools"]["package-data"]["synod.api.console"]
     assert {file for pattern in patterns for file in package.glob(pattern)} == set(files.FOLDER.rglob("*"))

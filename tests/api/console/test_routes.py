@@ -10,9 +10,6 @@ import pytest
 import trio
 
 from agent.decide.model import ContainerState, Phase
-from api.auth.policy.principals import ROOT
-from api.console import past, rows, terminal
-from api.console.routes import DATA
 from cluster import keys, offers
 from cluster.records import QueuedRun
 from cluster.records.jobs import Dependency, Job, Step
@@ -21,6 +18,9 @@ from journal.client import Journal, OfferRejected
 from journal.http import Request
 from journal.model.witness import new_mark
 from journal.offers import Offer, Put
+from synod.api.auth.policy.principals import ROOT
+from synod.api.console import past, rows, terminal
+from synod.api.console.routes import DATA
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.virtual import pin_digests
 from tests.harness.sets import in_ci

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 import trio
 
-from api.aws.errors import ApiError, invalid
-from api.core.live import LiveState
-from api.ecs.calls import Call
 from cluster.state import ClusterState
 from journal.errors import JournalError, Unavailable
 from journal.http import Reply, Request
 from journal.types import Revision
+from synod.api.aws.errors import ApiError, invalid
+from synod.api.core.live import LiveState
+from synod.api.ecs.calls import Call
 from tests.support.api.app import TARGET, app_of
 
 

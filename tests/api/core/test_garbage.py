@@ -10,7 +10,7 @@ from typing import Any
 import httpx
 import pytest
 
-from api.aws.model import load
+from synod.api.aws.model import load
 from synod.local.api import health
 from tests.api.world import Served, address_of, start_api, stop_process
 from tests.harness.sets import in_ci

@@ -9,21 +9,21 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.auth.gate import OPEN
-from api.auth.limits import Shares
-from api.auth.policy.principals import Principal
-from api.auth.policy.teams import Teams
-from api.core import queues
-from api.core.quotas import Tally, Usage
-from api.events import backlog, store
-from api.events.backlog import Backlog
-from api.events.dispatcher import Dispatcher
-from api.services import BUILTIN
-from api.sqs import queues as queue_calls
-from api.sqs.upkeep import SWEEP_S
 from cluster.iam import documents
 from cluster.messages.offers import put_queue
 from cluster.records.events import DEAD, Delivery
+from synod.api.auth.gate import OPEN
+from synod.api.auth.limits import Shares
+from synod.api.auth.policy.principals import Principal
+from synod.api.auth.policy.teams import Teams
+from synod.api.core import queues
+from synod.api.core.quotas import Tally, Usage
+from synod.api.events import backlog, store
+from synod.api.events.backlog import Backlog
+from synod.api.events.dispatcher import Dispatcher
+from synod.api.sqs import queues as queue_calls
+from synod.api.sqs.upkeep import SWEEP_S
+from synod.server.services import BUILTIN
 from tests.agent.world import world
 from tests.api.events.world import site
 from tests.api.virtual import Client, Failed, api_process
@@ -183,7 +183,7 @@ async def test_a_team_creates_half_of_what_all_teams_share(
 
 
 async def test_a_team_creates_half_of_the_cloud_map_services(shared, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.servicediscovery.registries.REGISTRIES_MAX", 4)
+    monkeypatch.setattr("synod.api.servicediscovery.registries.REGISTRIES_MAX", 4)
     async with shared() as (_, app):
         call = Client(app, "servicediscovery")
         for team in ("web", "shop"):

@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 from xml.etree import ElementTree
 
-from api.services import SERVICES
+from synod.server.services import SERVICES
 from tests.agent.world import world
 from tests.api.virtual import api_process
 from tests.support.api.callers import GIVEN, call_of, model_of, sample

@@ -6,9 +6,9 @@ import pytest
 from botocore.parsers import create_parser
 from botocore.session import Session
 
-from api.auth.gate import Auth
-from api.aws.requests import FORM
 from journal.http import Request
+from synod.api.auth.gate import Auth
+from synod.api.aws.requests import FORM
 from tests.support.api.models import LOADER
 from tests.support.api.unsupported import application, refusal
 

@@ -4,12 +4,12 @@ from functools import partial
 
 import pytest
 
-from api.ec2.rules import RULES_MAX
 from cluster import offers
 from cluster.kinds import Kind
 from cluster.records import QueuedRun, Task
 from cluster.records.vpcs import DEFAULT_GROUP
 from journal.offers import Offer, Put
+from synod.api.ec2.rules import RULES_MAX
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.ec2 import allow, code, listed, new_group, new_network, tcp

@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from api import ec2
-from api.aws.model import load
 from cluster.kinds import Kind
 from cluster.records.vpcs import SecurityGroup
+from synod.api import ec2
+from synod.api.aws.model import load
 from tests.support.api.callers import call_of, model_of
 from tests.support.api.tenants import Refused, shared_cluster
 from tests.support.api.unenforced import accept

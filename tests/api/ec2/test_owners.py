@@ -5,9 +5,9 @@ from functools import partial
 import pytest
 import trio
 
-from api.ec2 import SERVICE
-from api.ec2.network import VPC
 from cluster.records.vpcs import DEFAULT_VPC
+from synod.api.ec2 import SERVICE
+from synod.api.ec2.network import VPC
 from tests.api.virtual import Failed
 from tests.support.api.callers import model_of, sample
 from tests.support.api.ec2 import client, code, create, listed, new_group, new_network
@@ -61,7 +61,7 @@ async def test_every_change_is_refused_if_one_of_its_ids_is_another_owners(tmp_p
 
 
 async def test_a_team_leaves_room_for_the_others(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.ec2.vpcs.VPC", VPC._replace(count_max=4))
+    monkeypatch.setattr("synod.api.ec2.vpcs.VPC", VPC._replace(count_max=4))
     async with shared_cluster(tmp_path, agents="a") as it:
         await accept(it.here, "vpc-isolation")
         codes = [
@@ -129,7 +129,7 @@ async def test_a_lookup_by_name_does_not_show_another_teams_id(tmp_path, autojum
 
 
 async def test_the_teams_of_one_pattern_have_one_share(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.ec2.vpcs.VPC", VPC._replace(count_max=4))
+    monkeypatch.setattr("synod.api.ec2.vpcs.VPC", VPC._replace(count_max=4))
     async with shared_cluster(tmp_path, agents="a") as it:
         await accept(it.here, "vpc-isolation")
         it.app.api.teams.set_user("previews", ("pr*",))

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from api.ecs.asked import as_asked, difference
+from synod.api.ecs.asked import as_asked, difference
 from tests.harness.sets import in_ci
 
 EMPTY: tuple[Any, ...] = ("", [], {})

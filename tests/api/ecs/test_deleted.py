@@ -8,9 +8,6 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.ecs import deleted
-from api.ecs.sweep import SWEPT_MAX, Sweep
-from api.secretsmanager.secrets import Erasure
 from cluster import keys, offers
 from cluster.records import (
     LastStatus,
@@ -32,6 +29,9 @@ from cluster.state import ClusterState
 from journal.client import OfferRejected
 from journal.offers import Offer, Put, prefix_range
 from journal.types import Revision
+from synod.api.ecs import deleted
+from synod.api.ecs.sweep import SWEPT_MAX, Sweep
+from synod.api.secretsmanager.secrets import Erasure
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.rivals import always_two, scheduler_count

@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import trio
 
-from api.console.by_key import Inside
-from api.core.settings import EXEC_PATH
 from journal.http import Request
+from synod.api.console.by_key import Inside
+from synod.api.core.settings import EXEC_PATH
 from tests.agent.world import CLUSTER
 from tests.api.virtual import Client
 from tests.api.world import define, run_synod

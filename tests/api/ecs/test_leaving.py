@@ -11,20 +11,20 @@ import trio
 from trio.testing import MockClock
 
 from agent.decide.model import Phase
-from api.aws.errors import ApiError
-from api.core.calls import Api
-from api.core.live import LiveState
-from api.core.settings import ApiSettings
-from api.ecs.arns import EcsArns
-from api.ecs.calls import Call
-from api.ecs.instances import deregister_container_instance
-from api.ecs.sweep import GIVEN_UP_S, outlived
 from cluster.feed import share
 from cluster.records import InstanceStatus
 from journal.client import Journal
 from journal.offers import Offer
 from journal.program.logs import get_logger
 from journal.types import Revision
+from synod.api.aws.errors import ApiError
+from synod.api.core.calls import Api
+from synod.api.core.live import LiveState
+from synod.api.core.settings import ApiSettings
+from synod.api.ecs.arns import EcsArns
+from synod.api.ecs.calls import Call
+from synod.api.ecs.instances import deregister_container_instance
+from synod.api.ecs.sweep import GIVEN_UP_S, outlived
 from tests.agent.world import CLUSTER, World, memory_runtime, world
 
 

@@ -6,7 +6,6 @@ import pytest
 import trio
 
 from agent.decide.model import ContainerState, Phase
-from api import elbv2
 from cluster import keys
 from cluster.fit.demands import SECURITY_GROUPS
 from cluster.kinds import Kind
@@ -24,6 +23,7 @@ from cluster.records.balancing import SeenTargets, certificate_trouble, is_ssl_p
 from cluster.records.services import WARNING
 from cluster.records.vpcs import DEFAULT_GROUP, SecurityGroup, Subnet, derived_id
 from journal.offers import Delete, Offer
+from synod.api import elbv2
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.test_security_groups import network, service_cluster, target
 from tests.support.api.callers import call_of

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from api.ecs.network import attachments
 from cluster import keys
 from cluster.records import (
     ContainerDefinition,
@@ -17,6 +16,7 @@ from cluster.records import (
     TaskDefinition,
     TaskStatus,
 )
+from synod.api.ecs.network import attachments
 from tests.api.world import Ecs, define
 from tests.support.api.states import state_of
 from tests.support.api.unenforced import accept_in

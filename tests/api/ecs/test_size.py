@@ -12,11 +12,6 @@ from typing import Any
 import pytest
 import trio
 
-from api.core.calls import Api
-from api.core.settings import ApiSettings
-from api.ecs import HANDLERS
-from api.ecs.arns import EcsArns
-from api.ecs.calls import Call
 from cluster import keys
 from cluster.records import (
     Alive,
@@ -32,6 +27,11 @@ from cluster.records import (
 )
 from cluster.state import ClusterState
 from journal.types import Revision
+from synod.api.core.calls import Api
+from synod.api.core.settings import ApiSettings
+from synod.api.ecs import HANDLERS
+from synod.api.ecs.arns import EcsArns
+from synod.api.ecs.calls import Call
 from tests.support.work import calls_during
 
 RATIO_MAX = 5.0

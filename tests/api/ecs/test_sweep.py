@@ -2,9 +2,6 @@
 
 import random
 
-from api.core.settings import ApiSettings
-from api.ecs.instances import NO_AGENT
-from api.ecs.sweep import GIVEN_UP_S, SWEPT_MAX, Sweep
 from cluster import keys
 from cluster.codec import Record
 from cluster.controller import Context
@@ -22,6 +19,9 @@ from cluster.records import (
 )
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
+from synod.api.core.settings import ApiSettings
+from synod.api.ecs.instances import NO_AGENT
+from synod.api.ecs.sweep import GIVEN_UP_S, SWEPT_MAX, Sweep
 from tests.support.api.states import state_of
 from tests.support.controllers import offers_of
 

@@ -5,15 +5,15 @@ import json
 import pytest
 import trio
 
-from api.auth.policy.principals import ROOT, Principal
-from api.aws.errors import ApiError
-from api.events import buses, store
-from api.events.arns import bus_arn, rule_arn
-from api.events.dispatcher import Dispatcher
-from api.services import BUILTIN
-from api.stream.route import readable_by
 from cluster.iam import documents
 from cluster.records.events import PUBLISHED_TO, Entry, Published
+from synod.api.auth.policy.principals import ROOT, Principal
+from synod.api.aws.errors import ApiError
+from synod.api.events import buses, store
+from synod.api.events.arns import bus_arn, rule_arn
+from synod.api.events.dispatcher import Dispatcher
+from synod.api.stream.route import readable_by
+from synod.server.services import BUILTIN
 from tests.api.events.world import ARNS, OURS, site
 from tests.support.api.schedules import to_queue
 

@@ -9,10 +9,6 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.commands.events import event_row
-from api.stream.actions import action
-from api.stream.event import Type, iso
-from api.stream.reading import revision_before
 from cluster import keys
 from cluster.fit.feasible import DISTINCT_INSTANCE, MEMBER_OF
 from cluster.records import (
@@ -28,7 +24,11 @@ from cluster.state import ClusterState
 from schedulers.service import events as said
 from schedulers.service.rolling import Member, Phase
 from schedulers.service.rollout import Progress
+from synod.api.stream.actions import action
+from synod.api.stream.event import Type, iso
+from synod.api.stream.reading import revision_before
 from synod.cli.events import line
+from synod.commands.events import event_row
 from tests.agent.world import memory_runtime
 from tests.api.events.world import assert_translates, site
 

@@ -6,11 +6,11 @@ from functools import partial
 import pytest
 import trio
 
-from api.events import receivers, sealed
-from api.events.dispatcher import Dispatcher
-from api.events.retries import Undelivered
 from cluster.records.events import Endpoint, Webhook, webhook_key
 from journal.offers import prefix_range
+from synod.api.events import receivers, sealed
+from synod.api.events.dispatcher import Dispatcher
+from synod.api.events.retries import Undelivered
 from tests.api.events.receiver import receiver
 from tests.api.virtual import Client, Failed, call_with
 from tests.support.api.served import served

@@ -5,11 +5,11 @@ import json
 import msgpack
 import trio
 
-from api.events.dispatcher import Dispatcher, background
-from api.events.routing import order_of
-from api.stream.event import Position
 from cluster.records.events import DEAD, Delivery, Rule, rule_key
 from journal.offers import Offer, Put
+from synod.api.events.dispatcher import Dispatcher, background
+from synod.api.events.routing import order_of
+from synod.api.stream.event import Position
 from tests.api.events.world import OURS, site
 from tests.support.cluster.mutations import mutations
 from tests.support.controllers import run_controllers

@@ -4,14 +4,14 @@ import json
 
 import pytest
 
-from api.commands.events import event_row
-from api.events.routing import deliveries
-from api.stream.derive import fold
-from api.stream.event import Type
 from cluster import offers
 from cluster.records.events import Routed, Rule
 from cluster.state import ClusterState
+from synod.api.events.routing import deliveries
+from synod.api.stream.derive import fold
+from synod.api.stream.event import Type
 from synod.cli.events import line
+from synod.commands.events import event_row
 from tests.api.events.world import ARNS, site
 from tests.support.schedulers.jobs import C, World
 

@@ -8,8 +8,8 @@ import re
 
 import pytest
 
-from api.events import documents, inputs
-from api.events.patterns import Fields, PatternInvalid, read
+from synod.api.events import documents, inputs
+from synod.api.events.patterns import Fields, PatternInvalid, read
 from tests.harness.sets import in_ci
 
 

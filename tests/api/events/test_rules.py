@@ -9,14 +9,6 @@ from itertools import pairwise
 import pytest
 import trio
 
-from api.auth.policy.principals import Principal
-from api.aws.errors import ApiError
-from api.core.quotas import Usage
-from api.events import backlog, deliver, outbox, retries, routing, store, webhooks
-from api.events.arns import rule_arn, webhook_arn
-from api.events.dispatcher import Dispatcher, background
-from api.events.retries import Undelivered
-from api.services import BUILTIN
 from cluster import keys
 from cluster.iam import documents
 from cluster.messages.records import queue_key
@@ -24,6 +16,14 @@ from cluster.records import Task
 from cluster.records.events import DEAD, Endpoint, Webhook, rule_key, webhook_key
 from cluster.state import At
 from journal.client import OfferRejected
+from synod.api.auth.policy.principals import Principal
+from synod.api.aws.errors import ApiError
+from synod.api.core.quotas import Usage
+from synod.api.events import backlog, deliver, outbox, retries, routing, store, webhooks
+from synod.api.events.arns import rule_arn, webhook_arn
+from synod.api.events.dispatcher import Dispatcher, background
+from synod.api.events.retries import Undelivered
+from synod.server.services import BUILTIN
 from tests.api.events.world import ARNS, site
 from tests.harness.sets import in_ci
 from tests.support.controllers import run_controllers
@@ -53,7 +53,7 @@ def posted(monkeypatch):
 
 @pytest.fixture(autouse=True)
 def prompt_cursor(monkeypatch):
-    monkeypatch.setattr("api.events.dispatcher.CURSOR_S", 0.5)
+    monkeypatch.setattr("synod.api.events.dispatcher.CURSOR_S", 0.5)
 
 
 async def hook(here, name, does="", **more):
@@ -77,7 +77,7 @@ async def test_each_event_arrives_once_and_in_order_whatever_dispatchers_run_and
     autojump_clock, tmp_path, monkeypatch, seed
 ):
     monkeypatch.setattr(routing, "OFFER_DELIVERIES_MAX", 3)  # so offers end within an event
-    monkeypatch.setattr("api.events.dispatcher.CURSOR_REVISIONS", 5)
+    monkeypatch.setattr("synod.api.events.dispatcher.CURSOR_REVISIONS", 5)
     rng = random.Random(seed)
     async with site(tmp_path) as here:
         await here.rule("r", await here.queue("q"), {**await here.task_target(), "InputTransformer": ECHO})

@@ -10,19 +10,19 @@ import pytest
 import trio
 import trio.testing
 
-from api import commands
-from api.auth.policy.principals import ROOT, Principal
-from api.aws.errors import ApiError
-from api.commands.route import Commands
-from api.core.routes import Visit, while_allowed
-from api.services import BUILTIN
-from api.stream import hub
-from api.stream.event import Position
-from api.stream.route import PATH, SSE, Stream
 from cluster import keys
 from cluster.iam import documents
 from cluster.records import Task
 from journal.http import HttpServer, Limits, Request, listeners
+from synod import commands
+from synod.api.auth.policy.principals import ROOT, Principal
+from synod.api.aws.errors import ApiError
+from synod.api.core.routes import Visit, while_allowed
+from synod.api.stream import hub
+from synod.api.stream.event import Position
+from synod.api.stream.route import PATH, SSE, Stream
+from synod.commands.route import Commands
+from synod.server.services import BUILTIN
 from tests.api.events.world import ARNS, site
 from tests.harness.sets import in_ci
 
@@ -54,7 +54,7 @@ async def read(here, query, **how):
 def small(monkeypatch):
     for name, value in {"WINDOW_BYTES_MAX": 1_000, "NEAR_REVISIONS": 1, "BATCH_BYTES_MAX": 500}.items():
         monkeypatch.setattr(hub, name, value)
-    monkeypatch.setattr("api.stream.reading.STEP_WORK_MAX", 3)
+    monkeypatch.setattr("synod.api.stream.reading.STEP_WORK_MAX", 3)
 
 
 async def test_a_reader_resumes_after_any_event_even_within_a_commit(autojump_clock, tmp_path):

@@ -5,10 +5,10 @@ import socket
 import pytest
 import trio
 
-from api.events import webhooks
-from api.events.addresses import origin_of, refusal
-from api.events.retries import Undelivered
 from cluster.records.events import Endpoint
+from synod.api.events import webhooks
+from synod.api.events.addresses import origin_of, refusal
+from synod.api.events.retries import Undelivered
 from tests.api.events.receiver import receiver
 from tests.support.private_ca import private_server
 

@@ -9,17 +9,6 @@ from typing import Any
 
 import trio
 
-from api.auth.policy.principals import ROOT
-from api.auth.policy.teams import Teams
-from api.aws.model import load
-from api.aws.shapes import answer, check
-from api.core.calls import Api, Call
-from api.core.live import LiveState
-from api.core.settings import ApiSettings
-from api.ecs.arns import EcsArns
-from api.events.regions import translated
-from api.services import SERVICES
-from api.stream.reading import read_after
 from cluster.feed import share
 from cluster.messages.offers import put_queue, start_counting
 from cluster.messages.records import Envelope, Message, Queue, body_key
@@ -27,6 +16,17 @@ from cluster.records.events import OUTBOX, Delivery
 from journal.offers import prefix_range
 from journal.program.logs import get_logger
 from schedulers.main import controllers
+from synod.api.auth.policy.principals import ROOT
+from synod.api.auth.policy.teams import Teams
+from synod.api.aws.model import load
+from synod.api.aws.shapes import answer, check
+from synod.api.core.calls import Api, Call
+from synod.api.core.live import LiveState
+from synod.api.core.settings import ApiSettings
+from synod.api.ecs.arns import EcsArns
+from synod.api.events.regions import translated
+from synod.api.stream.reading import read_after
+from synod.server.services import SERVICES
 from tests.agent.world import World, world
 from tests.support.controllers import run_controllers
 

@@ -9,17 +9,6 @@ from urllib.parse import unquote
 import pytest
 import trio
 
-from api.auth.gate import Auth, Gate
-from api.auth.limits import Shares
-from api.auth.policy.builtin import allow
-from api.auth.policy.principals import AccessKey, Attached, Principal, ToPass, User, secret_key, user_key
-from api.auth.users import follow_users
-from api.aws.model import load
-from api.console.viewer import Viewer
-from api.ecs.arns import EcsArns
-from api.iam import granting
-from api.iam.aws_policies import AWS_POLICIES
-from api.services import BUILTIN, SERVICES
 from cluster.iam import trust
 from cluster.iam.documents import Need
 from cluster.kinds import Kind
@@ -27,6 +16,25 @@ from cluster.records.shares import Share
 from cluster.secrets.task_keys import role_secret_key
 from journal.offers import Offer, Put
 from synod.admin import users as operator
+from synod.api.auth.gate import Auth, Gate
+from synod.api.auth.limits import Shares
+from synod.api.auth.policy.builtin import allow
+from synod.api.auth.policy.principals import (
+    AccessKey,
+    Attached,
+    Principal,
+    ToPass,
+    User,
+    secret_key,
+    user_key,
+)
+from synod.api.auth.users import follow_users
+from synod.api.aws.model import load
+from synod.api.console.viewer import Viewer
+from synod.api.ecs.arns import EcsArns
+from synod.api.iam import granting
+from synod.api.iam.aws_policies import AWS_POLICIES
+from synod.server.services import BUILTIN, SERVICES
 from tests.support.api.callers import arn, call_of, model_of
 from tests.support.api.served import CONTAINER, served
 from tests.support.api.signed import NOW
@@ -223,7 +231,7 @@ async def test_a_misspelled_deny_is_refused_unless_it_is_stored(autojump_clock, 
     async with callers() as (boss, _):
         await boss.role()
         with monkeypatch.context() as earlier_release:
-            earlier_release.setattr("api.iam.wire.mistake_in", lambda _: "")
+            earlier_release.setattr("synod.api.iam.wire.mistake_in", lambda _: "")
             stored = await boss.policy(OWN, misspelled)
         await boss.put(misspelled, fails=advice)
         await boss("CreatePolicy", advice, PolicyName="new", PolicyDocument=document(misspelled))
@@ -417,8 +425,8 @@ async def test_racing_changes_that_are_each_allowed_do_not_add_up(autojump_clock
 
 async def test_limits(autojump_clock, callers, monkeypatch):
     for name in ("roles.ROLES_MAX", "policies.POLICIES_MAX"):
-        monkeypatch.setattr(f"api.iam.{name}", 2)
-    monkeypatch.setattr("api.iam.role_policies.ATTACHED_MAX", 1)
+        monkeypatch.setattr(f"synod.api.iam.{name}", 2)
+    monkeypatch.setattr("synod.api.iam.role_policies.ATTACHED_MAX", 1)
     async with callers() as (_, team):
         await team.role()
         await team.role("web-2", fails="its share")

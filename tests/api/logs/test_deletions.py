@@ -5,10 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from api.logs.groups import DELETION_KEPT_S, Deletions
 from cluster import keys
 from cluster.records import InstanceStatus
 from cluster.records.logs import LogGroup, LogGroupDeletion
+from synod.api.logs.groups import DELETION_KEPT_S, Deletions
 
 
 @pytest.mark.parametrize(

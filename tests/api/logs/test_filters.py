@@ -8,14 +8,14 @@ import trio
 from agent.logs import counting
 from agent.logs.lines import Line
 from agent.logs.store import About
-from api.logs import filters
-from api.logs.contents import GROUPS
-from api.logs.counter import AGE_MS_MAX, Counter
 from cluster.kinds import Kind
 from cluster.measure.buckets import series_key, series_of
 from cluster.records.logs import DAY_MS
 from cluster.records.metrics import Metric
 from journal.offers import Offer, Put, prefix_range
+from synod.api.logs import filters
+from synod.api.logs.contents import GROUPS
+from synod.api.logs.counter import AGE_MS_MAX, Counter
 from tests.api.logs.test_writing import GROUP, NOW, STREAM, with_stream
 from tests.api.virtual import Failed, call_with
 
@@ -163,7 +163,7 @@ async def test_a_json_pattern_counts_and_searches_at_a_cost_for_each_condition(t
     pattern, texts = "{$.a=1&&$.b>1}", ['{"a":1,"b":2}', '{"a":1,"b":1}', '{"a":1,"b":3}']
     two_lines = 2 * 3 * counting.LINE_COST_BYTES
     monkeypatch.setattr(counting, "SEARCHED_BYTES_MAX", counting.STREAM_COST_BYTES + two_lines)
-    monkeypatch.setattr("api.logs.events.SEARCHED_BYTES_MAX", two_lines)
+    monkeypatch.setattr("synod.api.logs.events.SEARCHED_BYTES_MAX", two_lines)
     async with with_stream(tmp_path) as logs:
         await logs.machine("a")
         await put_filter(logs, pattern)

@@ -14,11 +14,11 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from api.aws.errors import ApiError
-from api.console.routes import DATA
-from api.core.settings import LOGS_PATH
-from api.logs.patterns import matcher
 from cluster import keys
+from synod.api.aws.errors import ApiError
+from synod.api.console.routes import DATA
+from synod.api.core.settings import LOGS_PATH
+from synod.api.logs.patterns import matcher
 from tests.api.world import KEYS, Ecs, Served, aws, define, run_synod
 from tests.support.api.unenforced import accept_in
 from tests.support.waiting import until

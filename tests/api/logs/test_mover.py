@@ -29,10 +29,6 @@ from agent.logs.serve import (
     STREAMS_PATH,
     answering,
 )
-from api.auth.policy.principals import Attached, User, user_key
-from api.logs import mover
-from api.logs.agents import LogAgents
-from api.logs.handover import receivers
 from cluster import keys, offers
 from cluster.kinds import Kind
 from cluster.ops import set_instance_status
@@ -46,6 +42,10 @@ from journal.program.logs import get_logger
 from journal.security.identity import Identity, Role
 from journal.security.policy import Caller
 from schedulers.pools.provider_plan import Host
+from synod.api.auth.policy.principals import Attached, User, user_key
+from synod.api.logs import mover
+from synod.api.logs.agents import LogAgents
+from synod.api.logs.handover import receivers
 from synod.cli.merged_logs import log_reader
 from tests.agent.logs.test_log_moved import KEPT, LIMITS, packed
 from tests.agent.logs.test_log_pushed import PART
@@ -385,9 +385,9 @@ async def test_an_instance_is_deregistered_only_once_its_logs_are_elsewhere(tmp_
             await deregister()
         await api.journal.put(keys.alive("default", "a"), alive.value)
         with monkeypatch.context() as patched, pytest.raises(Failed, match=STILL_MOVING):
-            patched.setattr("api.logs.leaving.TIMEOUT_PART", 0)
+            patched.setattr("synod.api.logs.leaving.TIMEOUT_PART", 0)
             await deregister()
-        monkeypatch.setattr("api.ecs.instances._disconnect", AsyncMock())
+        monkeypatch.setattr("synod.api.ecs.instances._disconnect", AsyncMock())
         assert (await deregister())["containerInstance"]["status"] == "INACTIVE"
         first.is_upgraded = False
         assert sorted((await logs.filter()).split()) == ["1", "2", "line"]
@@ -639,7 +639,7 @@ async def test_logs_that_cannot_be_sent_do_not_block_the_api(tmp_path, monkeypat
                 scope.cancel()
             return receivers(*args)
 
-        monkeypatch.setattr("api.logs.handover.receivers", counting)
+        monkeypatch.setattr("synod.api.logs.handover.receivers", counting)
         with trio.CancelScope() as scope:
             await move(logs, leaving)
         assert len(searches) == 1
@@ -656,7 +656,7 @@ async def test_a_process_that_is_stuck_with_the_lock_loses_no_logs(tmp_path, mon
                 is_stuck.set()
                 await trio.sleep_forever()
 
-        monkeypatch.setattr("api.logs.handover.TIMEOUT_S", 120)  # as a timeout for each of many logs
+        monkeypatch.setattr("synod.api.logs.handover.TIMEOUT_S", 120)  # as a timeout for each of many logs
         intercept(await agent(logs, "b"), hang_once)
         await empty(logs, leaving)
         await api.live.latest()

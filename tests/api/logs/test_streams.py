@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.logs import unused, writing
 from cluster.records.logs import DAY_MS
+from synod.api.logs import unused, writing
 from tests.api.logs.test_writing import GROUP, STREAM, Logs, with_stream
 from tests.api.virtual import Failed, api_process
 

@@ -15,12 +15,6 @@ from agent.logs.intake import Intake
 from agent.logs.serve import PUSHED_PATH, answering
 from agent.logs.store import Store
 from agent.serve.listener import LIMITS
-from api.auth.gate import OPEN
-from api.auth.policy.principals import Attached, Principal
-from api.auth.policy.teams import Teams
-from api.aws.errors import ApiError
-from api.logs import batches, homes, writing
-from api.services import BUILTIN
 from cluster import keys, offers
 from cluster.iam.containment import excess
 from cluster.iam.documents import Statement
@@ -30,6 +24,12 @@ from cluster.records.pools import MACHINE_ATTRIBUTE
 from journal.http import HttpServer, Request, listeners
 from journal.offers import Delete, Offer, Put
 from journal.program.logs import get_logger
+from synod.api.auth.gate import OPEN
+from synod.api.auth.policy.principals import Attached, Principal
+from synod.api.auth.policy.teams import Teams
+from synod.api.aws.errors import ApiError
+from synod.api.logs import batches, homes, writing
+from synod.server.services import BUILTIN
 from tests.agent.logs.test_log_pushed import PART, opened
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with

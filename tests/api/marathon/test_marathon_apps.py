@@ -6,13 +6,13 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.ecs.deleted import named_definitions
-from api.marathon import change, translate
-from api.marathon.calls import BODY_BYTES_MAX
 from cluster.kinds import Kind
 from cluster.records import HealthStatus
 from journal.offers import prefix_range
 from schedulers.marathon.steps import changing
+from synod.api.ecs.deleted import named_definitions
+from synod.api.marathon import change, translate
+from synod.api.marathon.calls import BODY_BYTES_MAX
 from tests.agent.world import CLUSTER
 from tests.support.api.marathon import Refused, app, serving
 from tests.support.api.marathon import changed_max as changed_max

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from api.aws.errors import ApiError
-from api.marathon import change
-from api.marathon.order import levels
 from cluster.kinds import Kind
+from synod.api.aws.errors import ApiError
+from synod.api.marathon import change
+from synod.api.marathon.order import levels
 from tests.agent.world import CLUSTER
 from tests.support.api.marathon import Refused, app, serving
 from tests.support.api.marathon import changed_max as changed_max

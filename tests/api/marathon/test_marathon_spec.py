@@ -7,15 +7,15 @@ from contextlib import suppress
 
 import pytest
 
-from api.aws.errors import ApiError
-from api.marathon import ids, translate
-from api.marathon.fields import Fields
-from api.marathon.selectors import selector
-from api.marathon.spec import merged, read_app
 from cluster.fit.demands import demands_of
 from cluster.kinds import NAME
 from cluster.records import TaskDefinition
 from schedulers.service.bounds import maximum_live, minimum_healthy
+from synod.api.aws.errors import ApiError
+from synod.api.marathon import ids, translate
+from synod.api.marathon.fields import Fields
+from synod.api.marathon.selectors import selector
+from synod.api.marathon.spec import merged, read_app
 from tests.harness.sets import in_ci
 
 PLAIN = {"id": "/a", "cmd": "x"}

@@ -4,12 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from api.auth.policy.charging import Payer
-from api.mesos import answers, launches
-from api.mesos.answers import OFFERS_MAX
-from api.mesos.launches import INFO_BYTES_MAX
-from api.mesos.programs import Defaults
-from api.mesos.wire import Message
 from cluster import keys, offers
 from cluster.kinds import Kind
 from cluster.offers import frameworks
@@ -26,6 +20,12 @@ from cluster.records.frameworks import EXECUTORS
 from cluster.records.instances import workload_name
 from cluster.records.shares import Share
 from journal.offers import Delete, Offer, Put
+from synod.api.auth.policy.charging import Payer
+from synod.api.mesos import answers, launches
+from synod.api.mesos.answers import OFFERS_MAX
+from synod.api.mesos.launches import INFO_BYTES_MAX
+from synod.api.mesos.programs import Defaults
+from synod.api.mesos.wire import Message
 from tests.api.mesos.world import CPUS, MEM, C, F, World
 from tests.harness.sets import in_ci
 from tests.support.api.mesos import accept, executor_info, resources, states, statuses, task_info, value

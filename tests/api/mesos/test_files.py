@@ -6,13 +6,13 @@ from urllib.parse import quote
 
 from botocore.awsrequest import AWSRequest
 
-from api.core.ports import Dialect, port
-from api.mesos import files
 from cluster import offers
 from cluster.records import Task
 from cluster.records.definitions import MesosSandbox
 from cluster.records.tasks import FrameworkTask
 from cluster.storage.mesos_paths import Run, parse
+from synod.api.core.ports import Dialect, port
+from synod.api.mesos import files
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import signed_by
 from tests.support.api.tenants import allowing, shared_cluster

@@ -6,15 +6,15 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.core.live import LiveState
-from api.core.ports import port
-from api.mesos.main import dialect
-from api.mesos.streams import Streams
 from cluster import offers
 from cluster.feed import share
 from cluster.keys import Kind
 from cluster.records import ConstraintType, ContainerDefinition, PlacementConstraint, TaskDefinition, task_of
 from cluster.state.deferred import Deferred
+from synod.api.core.live import LiveState
+from synod.api.core.ports import port
+from synod.api.mesos.streams import Streams
+from synod.server.mesos import dialect
 from tests.agent.world import CLUSTER
 from tests.support.api.mesos import task_info, value
 from tests.support.api.mesos_master import master

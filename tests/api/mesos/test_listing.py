@@ -4,9 +4,9 @@ import pytest
 
 from agent.executors import ledger, wire
 from agent.executors.ledger import Ending, Ledger
-from api.mesos.listing import Listing
 from cluster.offers.tasks import stopping
 from cluster.records import ContainerStatus, LastStatus, StopCode, TaskStatus
+from synod.api.mesos.listing import Listing
 from tests.api.mesos.world import C, F, World
 from tests.support.api.mesos import executor_info, task_info
 

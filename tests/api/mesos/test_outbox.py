@@ -7,10 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from api.auth.policy.charging import Payer
-from api.mesos import outbox, registration, updates
-from api.mesos.outbox import REPEAT_S, Outboxes
-from api.mesos.wire import Message, dumps, event
 from cluster import keys
 from cluster.kinds import Kind
 from cluster.offers import frameworks
@@ -20,6 +16,10 @@ from cluster.records.frameworks import Notice, Subscription
 from cluster.records.tasks import TAKEN_IN
 from cluster.storage.mesos_paths import marathon_id
 from journal.offers import Delete, Offer
+from synod.api.auth.policy.charging import Payer
+from synod.api.mesos import outbox, registration, updates
+from synod.api.mesos.outbox import REPEAT_S, Outboxes
+from synod.api.mesos.wire import Message, dumps, event
 from tests.api.mesos.world import C, F, World
 from tests.harness.sets import in_ci
 from tests.support.api.mesos import executor_info, states, statuses, task_info, value

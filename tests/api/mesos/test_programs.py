@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-from api.mesos import registration
-from api.mesos.programs import Defaults, program_of
-from api.mesos.wire import Invalid, Message, dumps, parse
 from cluster.kinds import Kind
 from cluster.records import NetworkMode
 from cluster.state import ClusterState
+from synod.api.mesos import registration
+from synod.api.mesos.programs import Defaults, program_of
+from synod.api.mesos.wire import Invalid, Message, dumps, parse
 from tests.api.mesos.world import C, World
 from tests.harness.sets import in_ci
 from tests.support.api.mesos import accept, executor_info, resources, task_info, value

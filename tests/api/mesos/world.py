@@ -2,11 +2,6 @@
 
 from dataclasses import replace
 
-from api.auth.policy.charging import Payer
-from api.mesos import answers, launches, registration, updates
-from api.mesos.outbox import Outboxes
-from api.mesos.programs import Defaults
-from api.mesos.wire import dumps, parse
 from cluster import offers
 from cluster.containers.confinement import CONFINES
 from cluster.fit.demands import MESOS_SANDBOXES, PROBES
@@ -19,6 +14,11 @@ from journal.intake.gate import unpack_batch
 from journal.limits import Limits
 from journal.offers import Offer, Put, pack_batch, pack_offer
 from scripts.replay.virtual import VirtualCluster
+from synod.api.auth.policy.charging import Payer
+from synod.api.mesos import answers, launches, registration, updates
+from synod.api.mesos.outbox import Outboxes
+from synod.api.mesos.programs import Defaults
+from synod.api.mesos.wire import dumps, parse
 from tests.support.api.mesos import accept, statuses
 
 C, F = "prod", "f1"

@@ -6,11 +6,6 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from api.core.queues import SWEPT_AT_ONCE
-from api.core.quotas import Usage
-from api.events.dispatcher import Dispatcher
-from api.sqs import bodies
-from api.sqs.upkeep import SWEEP_S
 from cluster.access.policy import Roles
 from cluster.messages import offers
 from cluster.messages.records import MESSAGE_BYTES_MAX, SQS, UPLOAD_S_MAX, Envelope, Message
@@ -21,6 +16,11 @@ from journal.offers import prefix_range
 from journal.security.identity import identity
 from journal.security.policy import Caller
 from schedulers.main import controllers
+from synod.api.core.queues import SWEPT_AT_ONCE
+from synod.api.core.quotas import Usage
+from synod.api.events.dispatcher import Dispatcher
+from synod.api.sqs import bodies
+from synod.api.sqs.upkeep import SWEEP_S
 from tests.api.virtual import Client, Failed
 from tests.support.api import schedules
 from tests.support.api.schedules import new_queue, to_queue
@@ -94,7 +94,7 @@ async def test_an_upload_is_either_sent_or_swept(tmp_path, autojump_clock, monke
 
 
 async def test_nothing_is_uploaded_to_a_full_queue(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.core.queues.QUEUE_MAX", Usage(10, MESSAGE_BYTES_MAX))
+    monkeypatch.setattr("synod.api.core.queues.QUEUE_MAX", Usage(10, MESSAGE_BYTES_MAX))
     async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         await (await new_queue(app, "dead")).send("in the way")
         work = await new_queue(app, "work", **LARGE, RedrivePolicy=redrive("dead"))

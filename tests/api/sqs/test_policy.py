@@ -7,14 +7,14 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from api.auth.gate import OPEN
-from api.auth.policy.principals import ROOT, Attached, Principal
-from api.auth.policy.teams import Teams
-from api.events.dispatcher import Dispatcher
-from api.services import BUILTIN
 from cluster.iam import documents
 from cluster.iam.resource_policies import from_service, from_user
 from cluster.messages import records
+from synod.api.auth.gate import OPEN
+from synod.api.auth.policy.principals import ROOT, Attached, Principal
+from synod.api.auth.policy.teams import Teams
+from synod.api.events.dispatcher import Dispatcher
+from synod.server.services import BUILTIN
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.schedules import SQS, errors_in, new_queue, scheduler, to_queue

@@ -9,14 +9,14 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.core.queues import Queues
-from api.sqs.upkeep import SWEEP_S
 from cluster import keys
 from cluster.messages import offers
 from cluster.messages.backlog import Backlog
 from cluster.messages.offers import Stored
 from cluster.messages.records import QUEUES, SQS, Envelope, Message
 from journal.offers import prefix_range
+from synod.api.core.queues import Queues
+from synod.api.sqs.upkeep import SWEEP_S
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with
 from tests.harness.sets import in_ci

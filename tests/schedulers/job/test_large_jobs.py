@@ -6,12 +6,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from api.stream import jobs as events
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.records import QueuedRun
 from cluster.records.jobs import PLAIN_STEPS_MAX, Dependency, Job, Step, When
 from schedulers.job import collect, frontier, progress
+from synod.api.stream import jobs as events
 from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import C, World
 

@@ -5,7 +5,6 @@ from math import inf
 
 import pytest
 
-from api.commands import quotas
 from cluster import offers
 from cluster.containers.confinement import CONFINES
 from cluster.offers.resource_offers import LIFETIME_S, RESCINDED_FILTER_S
@@ -14,6 +13,7 @@ from schedulers.job import frameworks
 from schedulers.job.appetite import OUTSTANDING_MAX, PACE_S, PACED_OFFERS
 from schedulers.job.offering import Offering
 from schedulers.job.why import waiting
+from synod.commands import quotas
 from tests.harness.sets import long
 from tests.support.schedulers.frameworks import MesosWorld
 from tests.support.schedulers.jobs import SLOT, C

@@ -8,9 +8,6 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.cloudwatch.alarm_controller import AlarmController
-from api.ecs.arns import EcsArns
-from api.stream.derive import fold
 from cluster import keys
 from cluster.autoscaling.scaling import scaled
 from cluster.controller import Context
@@ -23,6 +20,9 @@ from cluster.status.health import service_health
 from journal.offers import Offer, Put, Rejected
 from schedulers.scaling.controller import READS_AT_ONCE, ScalingController
 from schedulers.scaling.facts import WAKE, Observed, facts_of, tracked
+from synod.api.cloudwatch.alarm_controller import AlarmController
+from synod.api.ecs.arns import EcsArns
+from synod.api.stream.derive import fold
 from tests.agent.world import CLUSTER
 from tests.api.cloudwatch.test_alarms import SIMPLE, Gauges
 from tests.harness.sets import long

@@ -7,13 +7,13 @@ from typing import Any
 
 import trio
 
-from api import ecs, sts
-from api.core.app import App
-from api.core.calls import Api
-from api.core.settings import ApiSettings
-from api.ecs.calls import Handler
 from cluster.state import ClusterState
 from journal.program.logs import get_logger
+from synod.api import ecs, sts
+from synod.api.core.app import App
+from synod.api.core.calls import Api
+from synod.api.core.settings import ApiSettings
+from synod.api.ecs.calls import Handler
 
 TARGET = "AmazonEC2ContainerServiceV20141113"
 

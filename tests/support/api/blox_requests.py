@@ -4,9 +4,9 @@ import json
 import re
 from uuid import UUID
 
-from api.blox import daemon, state
-from api.blox.rest import dialect
-from api.core.ports import port
+from synod.api.blox import daemon, state
+from synod.api.blox.rest import dialect
+from synod.api.core.ports import port
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import arn
 

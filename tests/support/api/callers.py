@@ -14,17 +14,17 @@ from botocore.credentials import Credentials
 from botocore.model import ServiceModel
 from botocore.serialize import create_serializer
 
-from api.auth.limits import Shares
-from api.auth.policy.principals import Attached
-from api.aws.errors import ApiError
-from api.core.app import App
-from api.core.calls import Service
-from api.services import SERVICES
 from cluster import keys
 from cluster.records.names import Namespace
 from journal.http import Request
 from journal.security.policy import Caller
 from journal.types import Revision
+from synod.api.auth.limits import Shares
+from synod.api.auth.policy.principals import Attached
+from synod.api.aws.errors import ApiError
+from synod.api.core.app import App
+from synod.api.core.calls import Service
+from synod.server.services import SERVICES
 from tests.support.api.models import LOADER
 from tests.support.api.signed import ELSEWHERE, NOW, World, of_user
 

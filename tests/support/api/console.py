@@ -8,18 +8,18 @@ from urllib.parse import urlencode
 
 import trio
 
-from api.auth.gate import OPEN
-from api.auth.policy.principals import ROOT, Attached, Principal
-from api.console.routes import DATA, console_routes
-from api.core.app import App
-from api.core.calls import Api
-from api.core.live import LiveState
-from api.core.settings import ApiSettings
-from api.services import BUILTIN, SERVICES
 from cluster.feed import share
 from journal.http import Request
 from journal.program.logs import get_logger
 from schedulers.main import controllers
+from synod.api.auth.gate import OPEN
+from synod.api.auth.policy.principals import ROOT, Attached, Principal
+from synod.api.console.routes import DATA, console_routes
+from synod.api.core.app import App
+from synod.api.core.calls import Api
+from synod.api.core.live import LiveState
+from synod.api.core.settings import ApiSettings
+from synod.server.services import BUILTIN, SERVICES
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.support.controllers import run_controllers
 

@@ -1,7 +1,7 @@
 """Calls of EC2, for its tests."""
 
-from api.aws.model import load
-from api.services import SERVICES
+from synod.api.aws.model import load
+from synod.server.services import SERVICES
 from tests.api.virtual import Failed
 from tests.support.api.callers import call_of, model_of
 from tests.support.api.wire import received

@@ -6,14 +6,14 @@ from contextlib import aclosing, asynccontextmanager
 import pytest
 import trio
 
-from api.core.ports import port
-from api.marathon import change, parts
-from api.marathon.port import Port
 from cluster.fit.demands import MESOS_SANDBOXES, PROBES
 from cluster.records import HealthStatus
 from cluster.records.instances import HOST_ATTRIBUTE
 from journal.http import Request
 from schedulers.main import controllers
+from synod.api.core.ports import port
+from synod.api.marathon import change, parts
+from synod.api.marathon.port import Port
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.virtual import Client, api_process
 from tests.harness.sets import in_ci

@@ -6,15 +6,15 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import trio
 from botocore.awsrequest import AWSRequest
 
-from api.auth.policy.principals import Attached
-from api.core.ports import port
-from api.mesos import streams
-from api.mesos.main import dialect
 from cluster import offers
 from cluster.fit.demands import MESOS_SANDBOXES
 from cluster.offers import frameworks
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import Hold
+from synod.api.auth.policy.principals import Attached
+from synod.api.core.ports import port
+from synod.api.mesos import streams
+from synod.server.mesos import dialect
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import signed_by
 from tests.support.api.mesos import PATH, accept, statuses, value

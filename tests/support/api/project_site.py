@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.auth.policy.principals import Attached
 from cluster.containers.confinement import CONFINES
+from synod.api.auth.policy.principals import Attached
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.projects import STOP_FIRST, definition, spec
 from tests.support.api.rivals import scheduler_count

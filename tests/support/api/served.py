@@ -13,7 +13,9 @@ from tests.api.virtual import api_process
 @asynccontextmanager
 async def served(path, monkeypatch, *, with_task=True):
     """Yield an API, and the id of a task that an agent runs."""
-    monkeypatch.setattr("api.aws.pages._after", lambda token, _: token or "")  # anybody can forge a token
+    monkeypatch.setattr(
+        "synod.api.aws.pages._after", lambda token, _: token or ""
+    )  # anybody can forge a token
     async with world(path) as here, api_process(here) as app:
         log = Mock(wraps=app.api.log, error=lambda *_, exc_info, **__: traceback.print_exception(exc_info))
         app.api = replace(app.api, log=log)  # the usual log takes seconds to draw a traceback

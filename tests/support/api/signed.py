@@ -17,13 +17,6 @@ import trio
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from api.auth.audit import ApiAudit
-from api.auth.gate import Auth, Gate
-from api.auth.limits import Shares
-from api.auth.policy.principals import AccessKey, Attached, User, secret_key, user_key
-from api.auth.users import Users
-from api.core.app import App
-from api.services import BUILTIN
 from journal.errors import Unavailable
 from journal.http import Reply, Request
 from journal.program.logs import get_logger
@@ -31,6 +24,13 @@ from journal.security.policy import Caller
 from journal.types import Revision
 from journal.util.loopback import is_loopback
 from journal.versions import Record
+from synod.api.auth.audit import ApiAudit
+from synod.api.auth.gate import Auth, Gate
+from synod.api.auth.limits import Shares
+from synod.api.auth.policy.principals import AccessKey, Attached, User, secret_key, user_key
+from synod.api.auth.users import Users
+from synod.api.core.app import App
+from synod.server.services import BUILTIN
 from tests.support.api.app import TARGET, app_of
 
 KEY, SECRET = "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"

@@ -9,24 +9,24 @@ from urllib.parse import quote
 import trio
 from botocore.awsrequest import AWSRequest
 
-from api import commands
-from api.auth.limits import Shares
-from api.auth.policy.builtin import allow
-from api.auth.policy.principals import AccessKey, Attached, User, user_key
-from api.core.app import App
-from api.core.calls import Api
-from api.core.live import LiveState
-from api.core.settings import ApiSettings
-from api.ecs.arns import EcsArns
-from api.logs.leaving import empty_of_logs
-from api.services import SERVICES, routes
-from api.stream.hub import Hub
-from api.stream.route import Stream
 from cluster.containers.confinement import CONFINES
 from cluster.feed import share
 from cluster.fit.demands import JOB_DIRECTORIES, MESOS_SANDBOXES
 from journal.program.logs import get_logger
 from schedulers.main import KINDS, controllers
+from synod import commands
+from synod.api.auth.limits import Shares
+from synod.api.auth.policy.builtin import allow
+from synod.api.auth.policy.principals import AccessKey, Attached, User, user_key
+from synod.api.core.app import App
+from synod.api.core.calls import Api
+from synod.api.core.live import LiveState
+from synod.api.core.settings import ApiSettings
+from synod.api.ecs.arns import EcsArns
+from synod.api.logs.leaving import empty_of_logs
+from synod.api.stream.hub import Hub
+from synod.api.stream.route import Stream
+from synod.server.services import SERVICES, routes
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.support.api import signed
 from tests.support.api.callers import call_of, signed_by

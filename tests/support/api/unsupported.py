@@ -13,9 +13,9 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 from urllib3 import HTTPResponse
 
-from api.services import SERVICES
 from journal.http import Request
 from journal.security.policy import Caller
+from synod.server.services import SERVICES
 from tests.support.api.signed import ELSEWHERE, KEY, SECRET, World
 
 

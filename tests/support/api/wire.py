@@ -10,8 +10,8 @@ from botocore.model import ServiceModel
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
 
-from api.aws.model import Operation
 from journal.http import Reply, Request
+from synod.api.aws.model import Operation
 
 
 def sent(theirs: ServiceModel, name: str, params: Mapping[str, Any], protocol: str = "") -> Request:

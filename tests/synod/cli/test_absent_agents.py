@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from api.console import rows
 from cluster import keys
 from cluster.records import Alive, BalancerProcess, Cluster, ContainerInstance, InstanceStatus
 from cluster.records.alarms import CompositeAlarm
@@ -14,6 +13,7 @@ from cluster.status.health import Health, State
 from journal import sync
 from journal.offers import Delete, Offer, Put
 from journal.types import Revision
+from synod.api.console import rows
 from synod.cli import status_problems
 from synod.local import LocalCluster
 from synod.machine.leaving import Known

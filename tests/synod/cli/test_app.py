@@ -226,7 +226,9 @@ def test_groups_of_one_are_unwrapped() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("program", "module"), [("scheduler", "schedulers.main"), ("api", "api.main")])
+@pytest.mark.parametrize(
+    ("program", "module"), [("scheduler", "schedulers.main"), ("api", "synod.server.main")]
+)
 def test_a_program_loads_no_library_that_it_never_uses(program, module):
     script = (
         f"import sys; from synod.cli.lean import import_libraries; import_libraries([{program!r}])\n"

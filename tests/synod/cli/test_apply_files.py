@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from api.apply.difference import Change, changes, without_secrets
-from api.compose.load import Source
-from api.compose.project import ProjectSpec
-from api.files.json_text import InputInvalid
-from api.files.read import DEPTH_MAX, VALUES_MAX, read
+from synod.apply.difference import Change, changes, without_secrets
 from synod.apply.files import Described, describe, together
 from synod.apply.plan import PlanInvalid, There, needed, plan
 from synod.cli.compose import projects_in
+from synod.compose.load import Source
+from synod.compose.project import ProjectSpec
+from synod.files.json_text import InputInvalid
+from synod.files.read import DEPTH_MAX, VALUES_MAX, read
 from synod.jobs.words import shell_words
 
 CONTAINER = {"name": "web", "image": "nginx:1.27", "memory": 128}

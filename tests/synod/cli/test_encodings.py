@@ -5,12 +5,12 @@ import sys
 
 import pytest
 
-from api.aws.errors import ApiError
-from api.aws.protocols import json as aws_json
-from api.files.json_text import InputInvalid
-from api.mesos import wire as mesos_wire
 from journal.util.text import decode_text
 from schedulers.pools.provider_program import ProviderFailed, read_description, read_machines
+from synod.api.aws.errors import ApiError
+from synod.api.aws.protocols import json as aws_json
+from synod.api.mesos import wire as mesos_wire
+from synod.files.json_text import InputInvalid
 from synod.history.format import HistoryInvalid, load
 from synod.jobs.files import Choice
 

@@ -14,12 +14,12 @@ from pathlib import Path
 import boto3
 import pytest
 
-from api.commands import waiting
 from cluster import keys
 from cluster.records import Service
 from journal.sync import connect
 from synod.cli import client
 from synod.cli.app import run
+from synod.commands import waiting
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE

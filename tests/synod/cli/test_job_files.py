@@ -11,10 +11,10 @@ import pytest
 import yaml
 
 from agent.disk.leavings import places_of
-from api.files.json_text import InputInvalid
 from cluster.batch.submission import Submission
 from cluster.records import Sandbox
 from cluster.records.jobs import STEPS_MAX, Dependency, Outcome, RetryRule, When
+from synod.files.json_text import InputInvalid
 from synod.jobs.file import read_job
 from synod.jobs.script import SCRIPT_BYTES_MAX
 from tests.harness.sets import in_ci

@@ -8,10 +8,10 @@ from contextlib import nullcontext
 import click
 import pytest
 
-from api.files.json_text import InputInvalid
 from synod.cli.habits import hint_for
 from synod.cli.job import run_job
 from synod.cli.job_file import load_job
+from synod.files.json_text import InputInvalid
 from synod.jobs.file import Given, read_job
 from tests.harness.sets import in_ci
 

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from api.files.json_text import InputInvalid
+from synod.files.json_text import InputInvalid
 from synod.jobs.file import read_job
 
 VARIABLES = {"SYNOD_JOB": "j-0000ff", "SYNOD_TASK": "t", "SYNOD_ATTEMPT": "1", "SYNOD_TASK_INDEX": "1"}

@@ -1,6 +1,6 @@
 """What ``synod job`` prints of the API's rows."""
 
-from api.console import job_rows
+from synod.api.console import job_rows
 from synod.cli import job_text
 from tests.support.schedulers.jobs import C, World
 

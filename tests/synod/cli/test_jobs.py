@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from api.commands import job_logs
 from journal.errors import Unavailable
 from synod.cli import client, in_process
 from synod.cli.app import run
+from synod.commands import job_logs
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
@@ -140,7 +140,7 @@ def test_each_attempts_output_and_exit_code_can_be_read(job):
 def test_the_columns_of_attempts_fit_later_steps(job, monkeypatch):
     assert job("run wide.yaml --wait", "tasks: {a: {command: ':'}, a-longer-name: {command: ':'}}").code == 0
     for page_rows in (1, 200):
-        monkeypatch.setattr("api.commands.jobs.PAGE_ROWS", page_rows)
+        monkeypatch.setattr("synod.commands.jobs.PAGE_ROWS", page_rows)
         head, _, *rows = job("attempts wide").out.splitlines()
         assert [row.index("SUCCEEDED") for row in rows] == [head.index("state")] * 2
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from api.compose.files import project_of
-from api.compose.load import File, Source, load
 from synod.cli.apply_files import PRIVATE_MAX, with_files
+from synod.compose.files import project_of
+from synod.compose.load import File, Source, load
 
 
 @pytest.mark.parametrize(("count", "kept"), [(PRIVATE_MAX, PRIVATE_MAX), (PRIVATE_MAX + 1, 0)])

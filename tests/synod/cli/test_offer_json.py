@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from api.files.json_text import InputInvalid
 from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Offer, Put, SetAdd, SetRemove
 from synod.cli.offer_json import parse_offers
+from synod.files.json_text import InputInvalid
 
 WHOLE = {
     "label": "deploy 7",

@@ -12,17 +12,17 @@ from botocore.awsrequest import AWSRequest
 
 from agent.client.logs import LogReader
 from agent.logs.lines import Line, Lines
-from api.commands import deploy
-from api.console.viewer import Viewer
-from api.core.settings import LOGS_PATH
-from api.ecs.arns import EcsArns
 from cluster import keys
 from cluster.records.balancing import BalancerProcess
 from cluster.records.events import Delivery
 from journal import sync
+from synod.api.console.viewer import Viewer
+from synod.api.core.settings import LOGS_PATH
+from synod.api.ecs.arns import EcsArns
 from synod.cli import client
 from synod.cli.app import run
 from synod.cli.options import Option
+from synod.commands import deploy
 from synod.jobs.file import read_job
 from synod.local.commands import agent_words, node_words, program_words
 from synod.local.state import AgentPlan, NodePlan, State

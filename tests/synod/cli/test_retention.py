@@ -10,11 +10,11 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from api.events import routing
 from cluster.records.events import Routed
 from cluster.status.nodes import of_retention
 from journal.model.retention import Retention
 from journal.sync import connect
+from synod.api.events import routing
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.support.paced import until

@@ -14,19 +14,19 @@ from types import SimpleNamespace
 import boto3
 import pytest
 
-from api.commands.expose import NOT_FOUND, Exposure, overlapped
-from api.core.live import WAIT_TIMEOUT_S
-from api.elbv2.listeners import LISTENERS_MAX
 from cluster import keys
 from cluster.records import Action, ForwardTo, Listener, Rule
 from journal import sync
 from journal.offers import Delete, Offer, Put, prefix_range
+from synod.api.core.live import WAIT_TIMEOUT_S
+from synod.api.elbv2.listeners import LISTENERS_MAX
 from synod.cli.api_client import KeyTarget
 from synod.cli.app import run
 from synod.cli.client import call
 from synod.cli.failures import CommandFailed, unavailable
 from synod.cli.profiles import settings_of
 from synod.cli.status_problems import LISTENERS
+from synod.commands.expose import NOT_FOUND, Exposure, overlapped
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
@@ -161,7 +161,7 @@ def test_tasks_are_run_listed_and_stopped(people, monkeypatch):
     ]
     assert task[:12] in people.member("ps").out
     alike(people, "ps", "--all")
-    monkeypatch.setattr("api.commands.tasks.PAGE_ROWS", 1)  # for the operator, whose process this is
+    monkeypatch.setattr("synod.commands.tasks.PAGE_ROWS", 1)  # for the operator, whose process this is
     assert task in [row["task"] for row in people.operator("ps", "--all", "--json").json["tasks"][1:]]
     for words in (("stop", "nothing"), ("queue",), ("unqueue", "nothing")):
         alike(people, *words)
@@ -233,8 +233,8 @@ def test_a_large_run_is_planned_in_batches(people, monkeypatch):
     from schedulers import run_task
 
     planned, place = [], run_task.place_over_offers
-    monkeypatch.setattr("api.commands.tasks.BATCH_TASKS", 2)  # for the operator, whose process this is
-    monkeypatch.setattr("api.commands.tasks.PAGE_ROWS", 2)
+    monkeypatch.setattr("synod.commands.tasks.BATCH_TASKS", 2)  # for the operator, whose process this is
+    monkeypatch.setattr("synod.commands.tasks.PAGE_ROWS", 2)
     monkeypatch.setattr(
         run_task, "place_over_offers", lambda *given: planned.append(given[1].count) or place(*given)
     )
@@ -593,7 +593,7 @@ def test_following_ends_with_the_users_key(people):
 def test_listing_does_not_load_the_aws_services(site):
     commands = [["ps"], ["service", "list"], ["secret", "list"], ["cron", "list"]]
     program = f"import sys, synod.cli.app as a; assert not any(map(a.run, {commands})); "
-    program += "print({'api.ecs', 'botocore'} & {*sys.modules})"
+    program += "print({'synod.api.ecs', 'botocore'} & {*sys.modules})"
     env = {**os.environ, "SYNOD_DIR": str(site.folder)}
     assert subprocess.check_output([sys.executable, "-c", program], text=True, env=env).endswith("set()\n")
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from api.auth.policy.principals import Attached, User
 from synod.admin.profiles import Profile
+from synod.api.auth.policy.principals import Attached, User
 from synod.cli.app import run
 
 CONFIG = "# mine\n[profile ci]\noutput = text\nregion = old\n\n[profile work] ; SSO\nsso_session = work\n"

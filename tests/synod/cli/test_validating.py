@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from api.commands import service_edits
 from synod.cli import joining, machine_setup, sql
+from synod.commands import service_edits
 
 READERS = {
     "synod.cli.sql.query": lambda: sql.sql.main(["select 1", "--endpoints", "127.0.0.1:1"]),
@@ -13,7 +13,7 @@ READERS = {
     "synod.cli.machine_setup.parse_machine_token": lambda: machine_setup.join_machine(
         text=None, roles=None, address=None, foreground=None, placement=None
     ),
-    "api.commands.service_edits.options_in": lambda: service_edits._set_no_entrypoint({}, True),
+    "synod.commands.service_edits.options_in": lambda: service_edits._set_no_entrypoint({}, True),
 }
 
 

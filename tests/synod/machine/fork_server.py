@@ -54,8 +54,8 @@ if __name__ == "__main__":
     import_module("synod.machine.foreground").SYNOD = (sys.argv[2],)
     for module in sys.argv[3:]:
         import_module(module)
-    for service in import_module("api.services").SERVICES:
-        import_module("api.aws.model").load(service.name, service.version)
+    for service in import_module("synod.server.services").SERVICES:
+        import_module("synod.api.aws.model").load(service.name, service.version)
     HARNESS["warm_up"]()
     gc.freeze()
     with accept(sys.argv[1]) as connection:

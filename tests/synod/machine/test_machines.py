@@ -162,7 +162,7 @@ def what_is_installed_is_the_wheel(site: Site) -> None:
         names = packed.namelist()
         sums = "".join(f"{hashlib.sha256(packed.read(name)).hexdigest()}  {name}\n" for name in names)
     site.m4.ok("cd /opt/synod/*/lib/*/site-packages && sha256sum --check --quiet", sums)
-    assert {"api/console/static/index.html", "journal/space/plain.compiled"} <= set(names)
+    assert {"synod/api/console/static/index.html", "journal/space/plain.compiled"} <= set(names)
 
 
 def the_units_are_valid_and_enabled(site: Site) -> None:
