@@ -173,11 +173,11 @@ chaos: $(RUNTIME) ## Inject faults into real nodes, check the clients' history, 
 	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(TRANSPORT:%=--transport %) $(ARGS)
 
 chaos-control: $(STAMP) ## Kill the control plane under load; as root, also harm machines and Docker: MINUTES=5 SEED=
-	@$(BIN)/python -m synod.chaos.control --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
+	@$(BIN)/python -m tests.chaos.control --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 soak: MINUTES = 20
 soak: $(STAMP) ## Churn tasks, deployments, messages and secrets on a small disk; all must level off: MINUTES=20
-	@$(BIN)/python -m synod.soak --minutes $(MINUTES) $(ARGS)
+	@$(BIN)/python -m tests.soak --minutes $(MINUTES) $(ARGS)
 
 ##@ Compare scheduling policies
 

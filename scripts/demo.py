@@ -44,8 +44,8 @@ from scripts.demo_traffic import TrafficPart
 from synod.history import History, Recorder, Report, Rule, check, load
 from synod.history.client import record_end
 from synod.history.format import Commit, TailRequest
-from synod.history.placements import Placements
 from synod.local import LocalCluster
+from tests.chaos.history.placements import Placements
 
 ROOT = Path(__file__).resolve().parent.parent
 NODES = 3

@@ -19,12 +19,12 @@ from cluster.feed import Feed, follow
 from cluster.state import ClusterState, JobView
 from journal.client import connect
 from scripts.demo_service import Note
-from synod.chaos.control import commits_of
 from synod.history.client import commit_json
 from synod.history.format import parse_commit
-from synod.history.jobs import JobHistory
-from synod.history.placements import Placements
 from synod.local import LocalCluster
+from tests.chaos.control import commits_of
+from tests.chaos.history.jobs import JobHistory
+from tests.chaos.history.placements import Placements
 
 CLUSTER = "default"
 AGENTS, SLOTS_EACH, TASK_CPU = 2, 3, 1024

@@ -19,11 +19,11 @@ from rich.table import Table
 
 from cluster.state import ClusterState
 from journal.client import connect
-from synod.chaos.invariants import Broken, check_web, shown
 from synod.local import LocalCluster
-from synod.local.aws import client
 from synod.local.processes import ProcessRef
 from synod.local.state import free_ports
+from tests.chaos.invariants import Broken, check_web, shown
+from tests.support.aws import client
 
 ZONES = ("zone-a", "zone-b", "zone-c")
 AGENTS = range(11, 17)

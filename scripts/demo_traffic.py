@@ -7,10 +7,10 @@ import trio
 from rich.table import Table
 
 from scripts.demo_service import STABLE_S, TASKS, ServicePart, kill_all
-from synod.chaos.invariants import shown, steady
-from synod.chaos.traffic import Load, Outcome, Route, expose, web_command
 from synod.local.balancers import balancer_plan
 from synod.local.state import LocalClusterError, free_ports
+from tests.chaos.invariants import shown, steady
+from tests.chaos.traffic import Load, Outcome, Route, expose, web_command
 
 SERVICE = "shop"
 RATE = 200

@@ -1,4 +1,4 @@
-"""A Docker engine of the tests' own (``synod.chaos.dockerd``); nothing of the machine's is touched."""
+"""A Docker engine of the tests' own (``tests.chaos.dockerd``); nothing of the machine's is touched."""
 
 import shutil
 import subprocess
@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from synod.chaos.dockerd import IMAGE, Dockerd, image_tar
+from tests.chaos.dockerd import IMAGE, Dockerd, image_tar
 
 __all__ = ["IMAGE", "Dockerd", "dockerd", "image_tar"]
 

@@ -7,7 +7,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from scripts.bench.results import Failure, Result
-from synod.soak.svg import COLOURS, document, grid_line, heading, label, polyline
+from scripts.svg import COLOURS, document, grid_line, heading, label, polyline
 
 LOADS = {
     "client": "journal.client",

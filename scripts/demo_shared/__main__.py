@@ -24,15 +24,15 @@ from rich.table import Table
 from scripts.demo_shared.framework import sum_of_cubes
 from scripts.demo_shared.picture import CORE, moments, picture
 from scripts.demo_shared.site import AGENT_CPU, SPARK_TEAM, START_S, Site, expected_counts
-from synod.chaos import web
-from synod.chaos.control import commits_of, timed
-from synod.chaos.traffic import Load, Route, wait_served
-from synod.history.jobs import JobHistory
-from synod.history.placements import Placements
 from synod.local.balancers import balancer_plan
 from synod.local.dialects import plan_dialect, wait_dialects
 from synod.local.processes import poll
 from synod.local.state import HOST, LocalClusterError, free_ports
+from tests.chaos import web
+from tests.chaos.control import commits_of, timed
+from tests.chaos.history.jobs import JobHistory
+from tests.chaos.history.placements import Placements
+from tests.chaos.traffic import Load, Route, wait_served
 
 TEAMS = {
     "web": ("a service under load", 2, 2),

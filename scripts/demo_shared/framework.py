@@ -5,9 +5,9 @@ from contextlib import closing
 from pathlib import Path
 from uuid import uuid4
 
-from synod.chaos.mesos.framework import PATH
-from synod.chaos.mesos.messages import TERMINAL_STATES, Json, scalars, value
-from synod.chaos.mesos.wire import Peer
+from tests.chaos.mesos.framework import PATH
+from tests.chaos.mesos.messages import TERMINAL_STATES, Json, scalars, value
+from tests.chaos.mesos.wire import Peer
 
 SIZE = {"cpus": 1.0, "mem": 64.0}
 SILENCE_S = 60.0

@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from scripts.svg import COLOURS, WIDTH, document, grid_line, heading, label, legend
 from synod.history.format import Commit
-from synod.history.placements import Placements
-from synod.soak.svg import COLOURS, WIDTH, document, grid_line, heading, label, legend
+from tests.chaos.history.placements import Placements
 
 LEFT, RIGHT, TOP, GAP = 56, 250, 84, 50
 CORE, CORE_HEIGHT = 1024, 18

@@ -6,7 +6,7 @@ from math import log10
 
 from scripts.omega.experiment import WAYS, Point
 from scripts.omega.workload import Scenario, title
-from synod.soak.svg import COLOURS, document, grid_line, heading, label, legend, polyline
+from scripts.svg import COLOURS, document, grid_line, heading, label, legend, polyline
 
 LEFT, TOP = 56, 110
 PANEL_WIDTH, PANEL_HEIGHT, COLUMN = 170, 200, 244

@@ -7,7 +7,7 @@ from statistics import fmean
 from scripts.replay.report import CREDIT, Run
 from scripts.replay.scenario import Scenario
 from scripts.replay.trace import PRIORITY_MAX, Size
-from synod.soak.svg import COLOURS, MUTED, WIDTH, document, grid_line, heading, label, legend
+from scripts.svg import COLOURS, MUTED, WIDTH, document, grid_line, heading, label, legend
 
 PANEL_HEIGHT, PANEL_GAP = 170, 56
 LEFT, RIGHT, TOP = 56, 230, 84

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from scripts.scaling.loads import HOUR_S, TICK_S
 from scripts.scaling.simulation import Run
-from synod.soak.svg import COLOURS, MUTED, WIDTH, document, grid_line, heading, label, legend, polyline
+from scripts.svg import COLOURS, MUTED, WIDTH, document, grid_line, heading, label, legend, polyline
 
 LEFT, RIGHT, TOP = 56, 24, 104
 PANEL_HEIGHT, PANEL_GAP = 130, 56

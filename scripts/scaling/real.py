@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any
 
 from schedulers.scaling.samples import STARTING_S, WARM_UP_S
-from synod.chaos.traffic import Load, Route, expose, wait_served, web_command
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
 from synod.local.state import LocalClusterError, free_ports
+from tests.chaos.traffic import Load, Route, expose, wait_served, web_command
 
 SERVICE, MOST = "web", 6
 QUIET, EBB, BURST = 5, 30, 120

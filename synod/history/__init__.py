@@ -8,7 +8,7 @@ for anomalies; ``python -m synod.history FILE...`` runs the last two from the co
   ``calls`` records those of an application's own client, and ``run_log`` the runs of its transactions.
 * ``load``, ``workloads``, ``etcd``, ``transactors``: workloads. ``shared_clients`` and ``drivers`` run the
   last under trio, asyncio and threads.
-* ``invariants``, ``placements``: invariants of the workloads' keys and of the scheduler's keys.
+* ``invariants``: invariants of the workloads' keys.
 * ``check``, with ``model``, ``leases``, ``seen``, ``tails``, ``transactions`` and ``runs``: the checker.
   ``report``: its results.
 """

@@ -13,9 +13,9 @@ from cluster.containers.runtimes import CONTAINER, RUNTIME_LABEL
 from cluster.records.container_hooks import DRAIN_LABEL, IDLE_INTERVAL_LABEL, IDLE_LABEL
 from synod.cli.common import find_target, load_state
 from synod.local import LocalCluster
-from synod.local.aws import client
 from tests.dockerd import IMAGE, Dockerd
 from tests.harness.sets import long
+from tests.support.aws import client
 from tests.support.paced import until
 from tests.synod.cli.conftest import Synod, synod
 from tests.volumes.world import Site, local_cluster, rows

@@ -8,13 +8,13 @@ from contextlib import ExitStack, closing
 import pytest
 
 from synod.local import LocalCluster
-from synod.local.aws import client
 from synod.local.balancers import balancer_plan
 from synod.local.commands import program_words
 from synod.local.state import free_ports
 from tests.api.world import ALONE
 from tests.balancer.world import WITHIN_S, World, until
 from tests.support.api.models import sessions_share_models as sessions_share_models
+from tests.support.aws import client
 
 
 @pytest.fixture(scope="module")

@@ -22,11 +22,11 @@ from balancer.slots import SLOTS_MIN
 from cluster.records.balancing import DELAY_ATTRIBUTE
 from cluster.records.tasks import MACHINE_SHUT_DOWN
 from journal.security.owner_ports import mark
-from synod.chaos.invariants import steady
-from synod.chaos.traffic import Load, Route, web_command
 from synod.local.api import health, trusted_by
 from synod.local.state import free_ports
 from tests.balancer.world import WITHIN_S, ask, ask_on, certificate, connection_to, fixed, forward, until
+from tests.chaos.invariants import steady
+from tests.chaos.traffic import Load, Route, web_command
 
 pytestmark = pytest.mark.system
 

@@ -14,10 +14,10 @@ from hpack import Encoder
 from balancer.checks import GRPC_HEALTH_METHOD, MALFORMED, Http2Response
 from cluster.records import TargetGroup
 from journal.rpc.http2 import frames
-from synod.chaos.invariants import steady
 from synod.local.state import free_ports
 from tests.balancer import grpc_target
 from tests.balancer.world import WITHIN_S, ask, certificate, fixed, forward, until
+from tests.chaos.invariants import steady
 from tests.harness.sets import in_ci
 
 pytestmark = pytest.mark.system

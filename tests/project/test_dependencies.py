@@ -49,9 +49,8 @@ def imported_by(*directories: str) -> set[str]:
 @pytest.mark.slow
 def test_the_wheel_declares_what_it_imports_and_nothing_else() -> None:
     imported, declared = imported_by(*SHIPPED), names(RUNTIME + TESTING)
-    # Only tests and the demo call synod.local.aws. Cython is needed only to compile, and the FUSE server runs
-    # on the system's Python.
-    assert imported - declared == {"boto3", "cython", "pyfuse3"}
+    # Cython is needed only to compile, and the FUSE server runs on the system's Python.
+    assert imported - declared == {"cython", "pyfuse3"}
     assert declared - imported == {"tzdata", "pytest-trio"}  # zoneinfo and pytest load them
 
 

@@ -30,7 +30,6 @@ from journal.offers import LeaseGrant, Offer, Put
 from journal.types import NodeId
 from journal.util.transports import TRANSPORT_VARIABLE
 from schedulers.job.relays import ARRAY_TASKS_MIN
-from synod.chaos import traffic
 from synod.local import LocalCluster
 from synod.local.api import health, trusted_by
 from synod.local.commands import overridden
@@ -38,6 +37,7 @@ from synod.local.kinds import kind_of
 from synod.local.state import free_ports
 from synod.machine import turns
 from synod.machine.plan import ROLES
+from tests.chaos import traffic
 from tests.journal.security.load import Load
 from tests.released.conftest import HERE, READY_S
 from tests.released.release import Release

@@ -12,10 +12,10 @@ from cluster.feed import follow
 from cluster.records import RunState
 from journal.client import connect
 from synod.local import LocalCluster
-from synod.local.aws import client
 from synod.local.state import free_ports
 from tests.balancer.world import WITHIN_S, until
 from tests.support.api.schedules import to_queue, wanted
+from tests.support.aws import client
 
 pytestmark = pytest.mark.slow
 

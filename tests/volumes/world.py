@@ -13,8 +13,8 @@ from typing import Any
 
 from synod.local import LocalCluster
 from synod.local.api import wait_api
-from synod.local.aws import client
 from synod.local.state import free_ports
+from tests.support.aws import client
 from tests.support.paced import until
 from tests.synod.cli.conftest import Done, Synod
 

@@ -22,9 +22,9 @@ from schedulers.job.controller import JobController
 from schedulers.job.relays import ARRAY_TASKS_MIN, PASS_AFTER_S
 from synod.history.client import commit_json
 from synod.history.format import parse_commit
-from synod.history.jobs import JobHistory
-from synod.history.placements import Placements
 from tests.agent.world import CLUSTER, memory_runtime, world
+from tests.chaos.history.jobs import JobHistory
+from tests.chaos.history.placements import Placements
 from tests.harness.sets import long
 from tests.support.controllers import run_controllers
 

@@ -12,10 +12,10 @@ import pytest
 
 from agent.disk.created import TEMPORARY
 from journal.sync import connect
-from synod.local.aws import client
 from tests.dockerd import IMAGE, dockerd
 from tests.harness.sets import long
 from tests.registry import registry
+from tests.support.aws import client
 from tests.support.small_disk import free_mib, is_taken, small_ext4
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod

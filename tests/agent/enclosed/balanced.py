@@ -10,13 +10,13 @@ import pytest
 
 from balancer.haproxy import Haproxy
 from cluster.records.balancing import IDLE_ATTRIBUTE
-from synod.chaos.invariants import steady
-from synod.chaos.traffic import Load, Route
 from synod.local import LocalCluster
-from synod.local.aws import client
 from tests.agent.enclosed.conftest import OUTSIDE, run
 from tests.balancer.world import World, ask, ask_on, connection_to, forward, until
+from tests.chaos.invariants import steady
+from tests.chaos.traffic import Load, Route
 from tests.dockerd import IMAGE, dockerd
+from tests.support.aws import client
 
 SYNOD = (sys.executable, "-m", "synod")
 OWN_NETWORK = {"networkConfiguration": {"awsvpcConfiguration": {"subnets": ["any"]}}}

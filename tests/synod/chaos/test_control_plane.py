@@ -1,4 +1,4 @@
-"""Fault injection on the control plane: a short run of ``python -m synod.chaos.control`` with real
+"""Fault injection on the control plane: a short run of ``python -m tests.chaos.control`` with real
 processes, and tests that its checkers detect injected anomalies."""
 
 import itertools
@@ -13,11 +13,11 @@ from cluster.offers.tasks import stopping
 from cluster.records import ConstraintType, LastStatus, PlacementConstraint, StopCode
 from journal.commits import Commit
 from schedulers.service import zones
-from synod.chaos import control, kills
-from synod.chaos.control import ControlChaos, Report
-from synod.chaos.invariants import WEB_TASKS, Broken, check_history, check_requests
-from synod.chaos.traffic import Outcome, Route
-from synod.chaos.zones import REASON, ZONE
+from tests.chaos import control, kills
+from tests.chaos.control import ControlChaos, Report
+from tests.chaos.invariants import WEB_TASKS, Broken, check_history, check_requests
+from tests.chaos.traffic import Outcome, Route
+from tests.chaos.zones import REASON, ZONE
 from tests.harness.sets import in_ci
 from tests.schedulers.service_world import ServiceWorld, within_bounds
 

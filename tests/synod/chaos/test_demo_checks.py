@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from synod.chaos.traffic import Outcome, Route
 from synod.history import History, Report, Rule, Violation
 from synod.history.format import Commit
+from tests.chaos.traffic import Outcome, Route
 
 Tails = dict[int, list[Commit]]
 

@@ -10,7 +10,7 @@ from synod.chaos.network import enclosed
 
 pytestmark = pytest.mark.long
 
-PHASE = "import pathlib, sys, synod.chaos.engines as it; it.run(pathlib.Path(sys.argv[1]), print, 'require')"
+PHASE = "import pathlib, sys, tests.chaos.engines as it; it.run(pathlib.Path(sys.argv[1]), print, 'require')"
 
 
 @pytest.mark.timeout(900)

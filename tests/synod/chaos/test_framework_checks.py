@@ -2,12 +2,12 @@
 
 import pytest
 
-from synod.chaos.control import timed
-from synod.chaos.mesos.judge import RECONCILED, moves, problems, without_terminal_update
 from synod.history.format import Change, Commit
-from synod.history.frameworks import FrameworkHistory
 from synod.history.model import encode
-from synod.history.placements import Placements
+from tests.chaos.control import timed
+from tests.chaos.history.frameworks import FrameworkHistory
+from tests.chaos.history.placements import Placements
+from tests.chaos.mesos.judge import RECONCILED, moves, problems, without_terminal_update
 from tests.support.schedulers.frameworks import MesosWorld
 from tests.support.schedulers.jobs import C
 from tests.synod.chaos.test_job_checks import edited, parsed

@@ -3,11 +3,11 @@
 import msgpack
 import pytest
 
-from synod.chaos.jobs import problems
 from synod.history.client import commit_json
 from synod.history.format import parse_commit
-from synod.history.jobs import JobHistory
-from synod.history.placements import Placements
+from tests.chaos.history.jobs import JobHistory
+from tests.chaos.history.placements import Placements
+from tests.chaos.jobs import problems
 from tests.support.schedulers.jobs import C, World
 
 

@@ -13,16 +13,16 @@ from cluster.records import LastStatus, StopCode, TaskStatus
 from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN
 from cluster.state import At
 from journal.errors import JournalError
-from synod.chaos import control
-from synod.chaos.invariants import REASONS, WEB_TASKS, Broken, are_services_at_full_count, check_history
-from synod.chaos.jobs import problems as job_problems
-from synod.chaos.jobs import unexplained_failures
-from synod.chaos.machines import probes
-from synod.chaos.machines.faults import require_write, schedule
-from synod.chaos.machines.outages import GRACE_S, KEEPALIVE_S, Fault, Outage, is_casualty, lost_requests
-from synod.chaos.traffic import Outcome, Route
-from synod.history.jobs import JobHistory
 from synod.local import LocalClusterError
+from tests.chaos import control
+from tests.chaos.history.jobs import JobHistory
+from tests.chaos.invariants import REASONS, WEB_TASKS, Broken, are_services_at_full_count, check_history
+from tests.chaos.jobs import problems as job_problems
+from tests.chaos.jobs import unexplained_failures
+from tests.chaos.machines import probes
+from tests.chaos.machines.faults import require_write, schedule
+from tests.chaos.machines.outages import GRACE_S, KEEPALIVE_S, Fault, Outage, is_casualty, lost_requests
+from tests.chaos.traffic import Outcome, Route
 from tests.schedulers.service_world import ServiceWorld
 
 

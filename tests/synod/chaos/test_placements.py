@@ -7,7 +7,7 @@ import pytest
 
 from synod.history.format import Change, Commit
 from synod.history.model import encode
-from synod.history.placements import Placements
+from tests.chaos.history.placements import Placements
 
 Written = dict[str, Any]
 """One commit: records by key, relative to ``cluster/default/``. None deletes the key."""

@@ -12,13 +12,13 @@ from pathlib import Path
 import httpx
 import pytest
 
-from synod.local.aws import client
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE, dockerd
 from tests.harness.sets import in_ci
 from tests.registry import NO_SUCH_IMAGE, registry
 from tests.support import waiting
+from tests.support.aws import client
 from tests.support.paced import until
 from tests.volumes.world import Site, local_cluster
 

@@ -5,13 +5,13 @@ from contextlib import closing
 
 import pytest
 
-from synod.chaos.invariants import steady
 from synod.local import LocalCluster
 from synod.local.api import wait_api
-from synod.local.aws import client
 from synod.local.state import free_ports
 from tests.balancer.world import OFTEN, WITHIN_S
+from tests.chaos.invariants import steady
 from tests.registry import registry
+from tests.support.aws import client
 from tests.support.paced import until
 
 pytestmark = pytest.mark.system

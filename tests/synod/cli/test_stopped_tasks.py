@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from synod.local import LocalCluster
-from synod.local.aws import client
 from synod.local.state import free_ports
 from synod.local.tasks import supervisors
+from tests.support.aws import client
 from tests.support.paced import until
 from tests.synod.cli.conftest import ALONE, Synod
 

@@ -19,11 +19,11 @@ from journal.offers import prefix_range
 from journal.security.records import TOKENS, read_token
 from schedulers.pools.provider_plan import Timing
 from synod.local import LocalCluster, LocalClusterError
-from synod.local.aws import client
 from synod.local.plan import SCHEDULER
 from synod.local.provider import LOCAL_MACHINES_MAX, LocalProvider, confining_runtime
 from synod.local.state import free_ports
 from tests.support.api.tenants import allowing
+from tests.support.aws import client
 from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, Synod
 

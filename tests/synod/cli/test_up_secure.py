@@ -28,11 +28,11 @@ from journal.security.vault import Vault
 from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import health
-from synod.local.aws import client
 from synod.local.identities import provide
 from synod.local.state import free_ports
 from tests.harness.sets import in_ci
 from tests.journal.security.load import Load
+from tests.support.aws import client
 from tests.support.paced import until
 from tests.synod.cli.conftest import Synod, synod_alone, synod_process
 

@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[3]
 EXAMPLE = f"{ROOT}/scripts/examples/provider-namespaces /var/lib/namespaces"
 ECS = """
 import json, pathlib, sys
-from synod.local.aws import client_at
+from tests.support.aws import client_at
 ecs = client_at("https://10.0.0.1:8400", identity=pathlib.Path("/var/lib/synod-machine/identity/operator"))
 for operation, params in map(json.loads, sys.stdin):
     print(json.dumps(getattr(ecs, operation)(**params), default=str), flush=True)

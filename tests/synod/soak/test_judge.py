@@ -5,8 +5,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from synod.soak.judge import MEMORY, MIB, Series, growth
-from synod.soak.plot import GROWING, plot
+from tests.soak.judge import MEMORY, MIB, Series, growth
+from tests.soak.plot import GROWING, plot
 
 
 def series(mib, samples=360, process="api"):

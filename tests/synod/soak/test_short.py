@@ -10,10 +10,10 @@ from journal.program.logfile import SIZE_VARIABLE
 from journal.rpc.client.link import Reply
 from synod.local import LocalCluster
 from synod.local.state import free_ports
-from synod.soak.churn import Churn, short_periods
-from synod.soak.judge import DISK, MEMORY, OPEN_FILES
-from synod.soak.measure import record_sizes, sample
-from synod.soak.run import start
+from tests.soak.churn import Churn, short_periods
+from tests.soak.judge import DISK, MEMORY, OPEN_FILES
+from tests.soak.measure import record_sizes, sample
+from tests.soak.run import start
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

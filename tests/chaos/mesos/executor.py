@@ -12,8 +12,8 @@ import uuid
 from contextlib import closing, suppress
 from pathlib import Path
 
-from synod.chaos.mesos.messages import TERMINAL_STATES, Json, value
-from synod.chaos.mesos.wire import FAILURES, RETRY_S, Peer
+from tests.chaos.mesos.messages import TERMINAL_STATES, Json, value
+from tests.chaos.mesos.wire import FAILURES, RETRY_S, Peer
 
 PATH = "/api/v1/executor"
 WORK_S = 1.0

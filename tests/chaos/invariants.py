@@ -1,4 +1,4 @@
-"""The invariants that ``synod.chaos.control`` checks for services and their requests."""
+"""The invariants that ``tests.chaos.control`` checks for services and their requests."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -7,12 +7,12 @@ from typing import Any
 from cluster import keys
 from cluster.state import ClusterState, TaskView
 from journal.commits import Commit
-from synod.chaos.machines.outages import Outage, is_casualty
-from synod.chaos.outcomes import Outcome
-from synod.chaos.zones import ZoneMoves
 from synod.history.client import commit_json
 from synod.history.format import parse_commit
-from synod.history.placements import Placements
+from tests.chaos.history.placements import Placements
+from tests.chaos.machines.outages import Outage, is_casualty
+from tests.chaos.outcomes import Outcome
+from tests.chaos.zones import ZoneMoves
 
 WEB, WORKER, DAEMON = "web", "worker", "watch"
 WEB_TASKS = 6

@@ -17,7 +17,7 @@ from typing import Any
 
 from synod.history.format import Commit
 from synod.history.model import decode
-from synod.history.placements import claim_of
+from tests.chaos.history.placements import claim_of
 
 UNLIMITED = 2**52
 TaskKey = tuple[str, str, int]

@@ -24,7 +24,7 @@ As root, the cluster runs on simulated ``machines``, with full disks, reboots an
 ``machines.outages`` defines the few exceptions to the list above that those faults allow. Afterwards
 ``engines`` hangs and kills real Docker engines, in a separate small cluster.
 
-Example: ``python -m synod.chaos.control --minutes 3 --seed 7``. The seed determines the random choices,
+Example: ``python -m tests.chaos.control --minutes 3 --seed 7``. The seed determines the random choices,
 but not their interleaving, which depends on timing and the OS scheduler.
 """
 
@@ -55,8 +55,18 @@ from journal.client import connect
 from journal.commits import Commit
 from journal.errors import JournalError
 from journal.util.lazy import dataclass
-from synod.chaos import engines, network
-from synod.chaos.invariants import (
+from synod.chaos import network
+from synod.history.client import commit_json
+from synod.history.format import Commit as RecordedCommit
+from synod.history.format import parse_commit
+from synod.local import LocalCluster
+from synod.local.balancers import balancer_plan
+from synod.local.processes import poll
+from synod.local.state import LocalClusterError, free_ports
+from tests.chaos import engines
+from tests.chaos.history.frameworks import FrameworkHistory
+from tests.chaos.history.jobs import JobHistory
+from tests.chaos.invariants import (
     DAEMON,
     SETTLED,
     WEB,
@@ -72,26 +82,18 @@ from synod.chaos.invariants import (
     steady,
     unfinished_jobs,
 )
-from synod.chaos.jobs import JobLoad, problems, unexplained_failures
-from synod.chaos.kills import AGENTS, BALANCERS, NODES, SCHEDULERS, VICTIM_EVERY_S, ProcessNemesis
-from synod.chaos.machines import probes
-from synod.chaos.machines.cluster import MachineCluster
-from synod.chaos.machines.faults import MachineNemesis
-from synod.chaos.machines.outages import GRACE_S, Outage, is_casualty, lost_requests
-from synod.chaos.mesos import judge as mesos
-from synod.chaos.mesos.load import VICTIMS, FrameworkLoad
-from synod.chaos.recording import Recording
-from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
-from synod.chaos.zones import ZONE
-from synod.history.client import commit_json
-from synod.history.format import Commit as RecordedCommit
-from synod.history.format import parse_commit
-from synod.history.frameworks import FrameworkHistory
-from synod.history.jobs import JobHistory
-from synod.local import LocalCluster, aws
-from synod.local.balancers import balancer_plan
-from synod.local.processes import poll
-from synod.local.state import LocalClusterError, free_ports
+from tests.chaos.jobs import JobLoad, problems, unexplained_failures
+from tests.chaos.kills import AGENTS, BALANCERS, NODES, SCHEDULERS, VICTIM_EVERY_S, ProcessNemesis
+from tests.chaos.machines import probes
+from tests.chaos.machines.cluster import MachineCluster
+from tests.chaos.machines.faults import MachineNemesis
+from tests.chaos.machines.outages import GRACE_S, Outage, is_casualty, lost_requests
+from tests.chaos.mesos import judge as mesos
+from tests.chaos.mesos.load import VICTIMS, FrameworkLoad
+from tests.chaos.recording import Recording
+from tests.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
+from tests.chaos.zones import ZONE
+from tests.support import aws
 
 REQUESTS_PER_S = 40
 ZONES = "abc"
@@ -470,7 +472,7 @@ def _why_no_machines() -> str:
 
 def _run_enclosed(*arguments: str) -> int:
     """Rerun this program in private namespaces that die with this process. PID 1, a shell, reaps orphans."""
-    command = ["sh", "-c", '"$@"; exit $?', "init", sys.executable, "-P", "-m", "synod.chaos.control"]
+    command = ["sh", "-c", '"$@"; exit $?', "init", sys.executable, "-P", "-m", "tests.chaos.control"]
     environment = {**os.environ, network.INSIDE: "1", "PYTHONPATH": str(Path(__file__).resolve().parents[2])}
     enclosure = network.enclosed([*command, *arguments])
     return subprocess.call(["setpriv", "--pdeathsig", "KILL", *enclosure], env=environment)
@@ -478,7 +480,7 @@ def _run_enclosed(*arguments: str) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="python -m synod.chaos.control", description=(__doc__ or "").partition("\n\n")[0]
+        prog="python -m tests.chaos.control", description=(__doc__ or "").partition("\n\n")[0]
     )
     parser.add_argument("--minutes", type=float, default=3.0)
     parser.add_argument("--seed", type=int, default=None)

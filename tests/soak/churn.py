@@ -7,8 +7,9 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from synod.chaos.traffic import web_command
-from synod.local import LocalCluster, aws
+from synod.local import LocalCluster
+from tests.chaos.traffic import web_command
+from tests.support import aws
 
 SERVICE = "web"
 QUEUE, EVENT_QUEUE = "messages", "events"

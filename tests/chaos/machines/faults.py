@@ -19,13 +19,13 @@ from cluster.state import ClusterState
 from journal.client import Journal
 from journal.errors import JournalError
 from schedulers.run_task import define_command
-from synod.chaos.background import Background
-from synod.chaos.invariants import Broken, are_services_at_full_count
-from synod.chaos.kills import SCHEDULERS, ProcessNemesis
-from synod.chaos.machines import probes
-from synod.chaos.machines.cluster import MachineCluster, programs_of
-from synod.chaos.machines.outages import GRACE_S, Fault, Outage
-from synod.chaos.machines.probes import GREEDY, WITNESS
+from tests.chaos.background import Background
+from tests.chaos.invariants import Broken, are_services_at_full_count
+from tests.chaos.kills import SCHEDULERS, ProcessNemesis
+from tests.chaos.machines import probes
+from tests.chaos.machines.cluster import MachineCluster, programs_of
+from tests.chaos.machines.outages import GRACE_S, Fault, Outage
+from tests.chaos.machines.probes import GREEDY, WITNESS
 
 RECOVERY_S = 120.0
 PUT_EVERY_S = 0.5

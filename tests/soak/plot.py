@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from synod.soak.judge import Series, growth
-from synod.soak.svg import COLOURS, WIDTH, document, grid_line, heading, label, polyline
+from scripts.svg import COLOURS, WIDTH, document, grid_line, heading, label, polyline
+from tests.soak.judge import Series, growth
 
 PANEL_HEIGHT, PANEL_GAP = 150, 56
 LEFT, RIGHT, TOP = 80, 150, 84

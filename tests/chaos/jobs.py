@@ -1,4 +1,4 @@
-"""Job workload for ``synod.chaos.control``: two teams at quota, with failing, urgent and cancelled jobs."""
+"""Job workload for ``tests.chaos.control``: two teams at quota, with failing, urgent and cancelled jobs."""
 
 import random
 import time
@@ -21,9 +21,9 @@ from journal.errors import JournalError
 from journal.offers import Offer
 from schedulers.job.relays import ARRAY_TASKS_MIN
 from schedulers.run_task import define_command
-from synod.chaos.background import Background
-from synod.history.jobs import JobHistory
 from synod.local import LocalCluster
+from tests.chaos.background import Background
+from tests.chaos.history.jobs import JobHistory
 
 TASK_CPU = 128
 SHARES = {

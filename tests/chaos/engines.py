@@ -1,4 +1,4 @@
-"""The last phase of ``synod.chaos.control``: one Docker engine hangs and one dies, while their agents run.
+"""The last phase of ``tests.chaos.control``: one Docker engine hangs and one dies, while their agents run.
 
 A failed engine reports nothing, so Synod's records can be consistent and yet wrong. The checks therefore
 read the kernel's process list. This phase uses its own cluster, because the main run's checkers would
@@ -17,12 +17,13 @@ from typing import Any
 
 import psutil
 
-from synod.chaos.dockerd import BUSYBOX, IMAGE, Dockerd
-from synod.chaos.invariants import WEB, Broken, shown, steady
 from synod.chaos.network import ChaosUnsupported, output
-from synod.local import LocalCluster, aws
+from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
+from tests.chaos.dockerd import BUSYBOX, IMAGE, Dockerd
+from tests.chaos.invariants import WEB, Broken, shown, steady
+from tests.support import aws
 
 TASKS, TASK_MIB = 2, 64
 """The service's task count, and each task's memory. Together they fill one machine, so a new deployment's

@@ -19,14 +19,14 @@ from cluster.update import change
 from journal.client import connect
 from journal.offers import Offer
 from journal.security.credentials import OWN, TRUSTED
-from synod.chaos.mesos.framework import KINDS, STOP_FILE, TASK_LOG, read_notes
-from synod.chaos.mesos.judge import terminal_updates, without_terminal_update
-from synod.chaos.mesos.messages import Json
-from synod.history.frameworks import LATE_S, OFFER_S
 from synod.local import LocalCluster
 from synod.local.dialects import dialect_endpoints
 from synod.local.processes import last_lines, poll
 from synod.local.state import HOST, free_ports
+from tests.chaos.history.frameworks import LATE_S, OFFER_S
+from tests.chaos.mesos.framework import KINDS, STOP_FILE, TASK_LOG, read_notes
+from tests.chaos.mesos.judge import terminal_updates, without_terminal_update
+from tests.chaos.mesos.messages import Json
 
 MASTERS = ("mesos-1", "mesos-2")
 STEADY, FLEETING, HOARDER = "steady", "fleeting", "hoarder"
@@ -62,7 +62,7 @@ class FrameworkLoad:
 
     def spawn(self, name: str) -> None:
         masters = ",".join(url for master in MASTERS for url in dialect_endpoints(self._cluster, master))
-        command = [sys.executable, "-m", "synod.chaos.mesos.framework", masters, str(self._notes_file(name))]
+        command = [sys.executable, "-m", "tests.chaos.mesos.framework", masters, str(self._notes_file(name))]
         if self._cluster.scheme == "https" and (identity := self._cluster.identity()):
             command += "--tls", str(identity / TRUSTED), str(identity / OWN)
         with (self._folder / f"{name}.log").open("ab") as log:

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 from cluster.records import ConstraintType, PlacementConstraint, QueuedRun, TaskOverride
 from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE
 from cluster.records.jobs import Job, Step
-from synod.chaos.machines.outages import RESTART_STOP_REASONS, Fault, Outage
-from synod.history.jobs import JobHistory
+from tests.chaos.history.jobs import JobHistory
+from tests.chaos.machines.outages import RESTART_STOP_REASONS, Fault, Outage
 
 MACHINE = "chaos.machine"
 """The instance attribute that holds the machine's number."""

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from cluster.records import StopCode
 from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN
 from cluster.state import TaskView
-from synod.chaos.outcomes import Outcome
+from tests.chaos.outcomes import Outcome
 
 GRACE_S = 60.0
 """How long schedulers wait for a disconnected agent before they replace its tasks (``--grace``). On a busy

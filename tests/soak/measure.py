@@ -8,7 +8,7 @@ from pathlib import Path
 
 from journal.sync import SyncJournal
 from synod.local import LocalCluster
-from synod.soak.judge import DISK, MEMORY, OPEN_FILES, RECORD_BYTES, RECORDS, Quantity
+from tests.soak.judge import DISK, MEMORY, OPEN_FILES, RECORD_BYTES, RECORDS, Quantity
 
 Reading = tuple[Quantity, str, int]
 """What was measured, of which process, and the value."""

@@ -22,14 +22,14 @@ from journal import sync
 from journal.errors import JournalError
 from journal.program.logfile import SIZE_VARIABLE
 from synod.chaos.network import ChaosUnsupported, enclosed, require
-from synod.chaos.traffic import expose
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
-from synod.soak.churn import SERVICE, Churn, short_periods
-from synod.soak.judge import MIB, Quantity, Series, growth
-from synod.soak.measure import sample
-from synod.soak.plot import plot
+from tests.chaos.traffic import expose
+from tests.soak.churn import SERVICE, Churn, short_periods
+from tests.soak.judge import MIB, Quantity, Series, growth
+from tests.soak.measure import sample
+from tests.soak.plot import plot
 
 DISK_MIB = 1024
 MESSAGES_BYTES = 400 * MIB
@@ -48,7 +48,7 @@ PREPARE = 'ip link set lo up && mount -t tmpfs -o size="$1" none "$2" && shift 2
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m synod.soak", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
     parser.add_argument("--minutes", type=float, default=20.0, help="duration (default: 20)")
     parser.add_argument("--out", type=Path, default=Path(".soak"), help="output directory (default: .soak)")
     parser.add_argument("--disk", type=Path, help=argparse.SUPPRESS)
@@ -61,7 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return _soak(options.disk, options.minutes * 60, options.out)
         require()
         with tempfile.TemporaryDirectory(prefix="synod-soak-") as disk:
-            again = [sys.executable, "-m", "synod.soak", "--minutes", str(options.minutes)]
+            again = [sys.executable, "-m", "tests.soak", "--minutes", str(options.minutes)]
             again += ["--out", str(options.out), "--disk", disk]
             return subprocess.call(enclosed(["sh", "-c", PREPARE, "sh", f"{DISK_MIB}m", disk, *again]))
     except (ChaosUnsupported, OSError) as error:

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from typing import Any
 
-from synod.chaos.mesos.messages import Json
+from tests.chaos.mesos.messages import Json
 
 FAILURES = (OSError, HTTPException)
 """The exceptions that a call or a stream may raise while the server is under fault injection."""

@@ -10,9 +10,9 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 
-from synod.chaos.mesos.load import MASTERS, FrameworkLoad
 from synod.local import LocalCluster
 from synod.local.state import LocalClusterError
+from tests.chaos.mesos.load import MASTERS, FrameworkLoad
 
 NODES = 3
 AGENTS = 5

@@ -16,8 +16,8 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from journal.security.credentials import load_identity
-from synod.chaos.mesos.messages import TERMINAL_STATES, Json, scalars, value
-from synod.chaos.mesos.wire import FAILURES, RETRY_S, Peer
+from tests.chaos.mesos.messages import TERMINAL_STATES, Json, scalars, value
+from tests.chaos.mesos.wire import FAILURES, RETRY_S, Peer
 
 PATH = "/api/v1/scheduler"
 TASK_LOG, STOP_FILE = "tasks.log", "enough"
@@ -130,7 +130,7 @@ class Framework:
             script = 'echo "begin $MESOS_TASK_ID" >> {file}; ' + SCRIPTS[what]
             return {"command": value(script.format(file=file))}
         root, python = shlex.quote(str(Path(__file__).parents[3])), shlex.quote(sys.executable)
-        command = value(f"PYTHONPATH={root} exec {python} -m synod.chaos.mesos.executor {file}")
+        command = value(f"PYTHONPATH={root} exec {python} -m tests.chaos.mesos.executor {file}")
         resources = scalars(cpus=CPUS, mem=MEM)
         return {"executor": {"executor_id": value("executor"), "command": command, "resources": resources}}
 

@@ -5,8 +5,8 @@ import trio
 from cluster.feed import Feed
 from journal.client import Journal
 from journal.commits import Commit
-from synod.chaos.background import Background
 from synod.local import LocalCluster
+from tests.chaos.background import Background
 
 POLL_INTERVAL_S = 0.1
 

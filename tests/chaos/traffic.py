@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
-from synod.chaos.outcomes import Outcome as Outcome
-from synod.chaos.outcomes import Route as Route
 from synod.local import LocalCluster
 from synod.local.processes import poll
+from tests.chaos.outcomes import Outcome as Outcome
+from tests.chaos.outcomes import Route as Route
 
 REQUEST_TIMEOUT_S = 15.0
 EXPOSE_S = 120.0

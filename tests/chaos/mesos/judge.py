@@ -3,8 +3,8 @@
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Sequence
 
-from synod.chaos.mesos.messages import TERMINAL_STATES, Json
-from synod.history.frameworks import FrameworkHistory
+from tests.chaos.history.frameworks import FrameworkHistory
+from tests.chaos.mesos.messages import TERMINAL_STATES, Json
 
 EXPECTED_STATES = {"finishes": "TASK_FINISHED", "fails": "TASK_FAILED", "stays": "TASK_KILLED"}
 """The expected terminal state, by the last word of a task's id."""

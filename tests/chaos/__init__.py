@@ -1,0 +1,1 @@
+"""``make chaos-control``: kills schedulers, APIs and agents under load, and checks what ran."""

@@ -1,0 +1,1 @@
+"""Checks the journal's history of placements, jobs and Mesos frameworks."""
