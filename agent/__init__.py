@@ -17,7 +17,7 @@
 * ``net``: addresses, ports and firewall rules. ``host``: size, control groups, the agent's directory.
 * ``supervisor`` with ``supervision``: the parent process of containers. Running tasks know its path.
 * ``task_hooks``: the points in a task's life at which the loop and the runtimes call features.
-* ``runtime``: the interface of a runtime, and one in memory for tests. ``repeat``: periodic chores.
+* ``runtime``: the interface of a runtime. ``repeat``: periodic chores.
 * ``decide``: what to do next, from what is desired and what is there. It is pure.
 
 Running tasks outlive the agent, and an unreachable journal.

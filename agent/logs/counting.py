@@ -8,12 +8,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from agent.logs.lines import NOTICE, Line, Lines, Wanted
-from agent.logs.patterns import FilterInvalid, json_passes, matcher
 from agent.logs.pushed import as_received
 from agent.logs.store import PUSHED, Store, Stream
 from cluster.codec import Record
 from cluster.kinds import digest
 from cluster.query.automaton import WORK_MAX, Budget
+from cluster.query.log_patterns import FilterInvalid, json_passes, matcher
 from cluster.records.logs import LogCursor, MetricFilter, StreamMark
 from journal.util.lazy import dataclass
 

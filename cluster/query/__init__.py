@@ -7,6 +7,8 @@ meant. A bad expression raises ``QueryInvalid``, which points at the place. The 
 It is a recursive descent by hand, not a grammar for a parser library: what a bare word is
 depends on where it stands, ``!`` begins five different things, and an error must say what a
 person would expect at that place.
+
+``log_patterns`` and ``json_patterns`` are the filters of logs, which share its regular expressions.
 """
 
 from cluster.query.ast import And, Compare, Exists, Expression, In, Not, Or, Subject, SubjectKind

@@ -148,7 +148,7 @@ class ScheduledAction(Record):
 
     name: str
     schedule: str
-    """See ``schedulers.schedule.expression``."""
+    """See ``cluster.syntax.schedules``."""
     timezone: str = ""
     """Empty: UTC."""
     start_time: float | None = None

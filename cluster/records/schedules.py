@@ -78,7 +78,7 @@ class Schedule(Record):
     """What people want to run, and when."""
 
     expression: str
-    """``schedulers.schedule.expression`` has what it may say."""
+    """``cluster.syntax.schedules`` has what it may say."""
     timezone: str = "UTC"
     run: QueuedRun | None = None
     """What is queued when it is due; of a task definition without a revision the newest is taken then."""

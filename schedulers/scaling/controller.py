@@ -21,6 +21,7 @@ from cluster.offers.common import put_if
 from cluster.offers.services import add_event
 from cluster.records import ServiceEvent
 from cluster.state import ClusterState
+from cluster.syntax.time_zones import zone_of
 from journal.offers import Offer
 from schedulers.scaling import causes
 from schedulers.scaling.decide import Decision, Memory, decide
@@ -28,7 +29,6 @@ from schedulers.scaling.facts import Observed, facts_of
 from schedulers.scaling.samples import LATE_S
 from schedulers.scaling.timetable import next_at
 from schedulers.scaling.tracking import GAP_S
-from schedulers.schedule.zones import zone_of
 from schedulers.service.events import shortened
 lazy from cluster.measure.reader import Reader
 lazy from schedulers.scaling.observe import Observer, open_observer

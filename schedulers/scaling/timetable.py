@@ -7,8 +7,8 @@ from functools import lru_cache
 from math import inf
 
 from cluster.records.scaling import Scaling, ScheduledAction
-from schedulers.schedule.expression import normalized, times
-from schedulers.schedule.fields import ExpressionInvalid
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.schedules import normalized, times
 
 Zones = Callable[[str], tzinfo]
 

@@ -24,12 +24,12 @@ from cluster.storage.backups import BackupRefused, History, RunView
 from cluster.storage.repository_checks import damage
 from cluster.storage.snapshots import CLOCK_SKEW_S, shrinkage
 from cluster.storage.volumes import SHOWN, as_service_runs, copies, tasks_using
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.schedules import times
+from cluster.syntax.time_zones import zone_of
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
 from schedulers.job.holds import HELD_FOR_S
-from schedulers.schedule.expression import times
-from schedulers.schedule.fields import ExpressionInvalid
-from schedulers.schedule.zones import zone_of
 from schedulers.service.placing import blocked_by_volumes
 from schedulers.service.successors import holding_room, why_no_successor
 

@@ -11,11 +11,11 @@ from cluster.messages.offers import is_full
 from cluster.messages.records import QUEUES, Queue
 from cluster.records.events import BUSES, DEFAULT_BUS, bus_key, readable
 from cluster.state import ScheduleView
+from cluster.syntax.time_zones import zone_of
 from journal.model.clocks import RepairSchedule
 from schedulers.schedule import stored
 from schedulers.schedule.decide import decide, repair
 from schedulers.schedule.messages import Queues
-from schedulers.schedule.zones import zone_of
 
 REPAIR_AGAIN_S = 60.0
 """The pause between repairs. A scheduler whose clock is still wrong could undo each, and start a run."""

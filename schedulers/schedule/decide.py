@@ -20,14 +20,14 @@ from cluster.records import Overlap, RunState, Schedule, ScheduledRun, ScheduleP
 from cluster.records.jobs import Cancellation, Job, JobState
 from cluster.records.schedules import SOURCE
 from cluster.state import ClusterState, ScheduleView
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.schedules import Times, times
 from journal.model.clocks import is_future
 from journal.offers import Offer
 from journal.util.lazy import dataclass
 from schedulers.job.runs import ID_DIGITS, job_of_run
 from schedulers.job.triggers import CannotStart, startable
 from schedulers.schedule import stored
-from schedulers.schedule.expression import Times, times
-from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.messages import (
     NO_QUEUES,
     SCHEDULED_TIME,

@@ -20,10 +20,10 @@ from cluster.storage.backups import BackupRefused, RunView
 from cluster.storage.repository_checks import UNCHECKED, damage
 from cluster.storage.snapshots import CLOCK_SKEW_S, shrinkage
 from cluster.storage.volumes import SHOWN, volumes_of_service, why_out_of_reach
+from cluster.syntax.schedules import normalized
 from cluster.update import change
 from journal.offers import Offer
 from schedulers.schedule.backups import due_after, due_at, trouble
-from schedulers.schedule.expression import normalized
 from synod.api.auth.policy.needs import Need
 from synod.commands.deploy import require_secret
 from synod.commands.session import Failed, Json, Misused, Rejected, Session, validating

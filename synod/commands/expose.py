@@ -26,9 +26,8 @@ from cluster.network.https import (
     lagging_balancers,
     secured_rules,
     settings_of,
-    without_unused_certificates,
 )
-from cluster.network.targets import balanced_services, group_of_arn, used_groups
+from cluster.network.targets import group_of_arn, used_groups
 from cluster.network.tunnels import why_unreachable
 from cluster.ops import ServiceNotFound
 from cluster.outdated import outdated_balancers, refusal
@@ -50,7 +49,7 @@ from cluster.records.certificates import SECRETS, host_refusal
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of
 from cluster.storage.volumes import volumes_of_service
-from journal.offers import Delete, Mutation
+from journal.offers import Mutation
 from journal.util.lazy import dataclass
 from synod.api.aws.errors import invalid
 from synod.api.console.viewer import BALANCERS
@@ -68,6 +67,15 @@ from synod.api.elbv2.listeners import (
 )
 from synod.api.elbv2.lookup import SERVICE, Call, arn_of, change, default_rule, new_id, put, with_rule
 from synod.api.elbv2.moves import PROJECT_TAG, destinations_of, groups_of, towards
+from synod.api.elbv2.planning import (
+    NOT_FOUND,
+    SHARED,
+    is_abandoned,
+    listener_at,
+    overlapped,
+    without_plain_twin,
+    without_rules,
+)
 from synod.api.elbv2.targets import health_in
 from synod.commands.routes import list_routes
 from synod.commands.services import permitted_service, progress_lines
@@ -77,10 +85,6 @@ from synod.compose.project import GRACE, GRACE_S
 
 DRAIN_S = 30
 PORTS = range(1, 65_536)
-SHARED = {"synod": "application", "synod-tcp": "network"}
-"""The load balancers of new listeners, and their types."""
-NOT_FOUND = (Action(type="fixed-response", config={"StatusCode": "404"}),)
-"""A listener's response to a request for which no service is exposed."""
 WITH_SERVICE_TAG = "synod:goes-with-service"
 """Of a target group that was created together with its service."""
 NO_BALANCER = "No balancer is running: start one with `synod up --balancer` or `synod balancer`."
@@ -299,30 +303,19 @@ def _group_for(state: ClusterState, view: ServiceView, container: str, port: int
     return name(port)
 
 
-def without_rules(listener: Listener, rules: Iterable[Rule]) -> Mutation:
-    """A listener without routes is deleted, which frees its port."""
-    for rule in rules:
-        if rule.conditions:
-            listener = with_rule(listener, rule.id, None)
-        else:
-            listener = replace(listener, default_actions=NOT_FOUND)
-    is_empty = not listener.rules and listener.default_actions == NOT_FOUND
-    return Delete(keys.listener(listener.id)) if is_empty else put(without_unused_certificates(listener))
-
-
 async def check_route(session: Session, call: Call, wish: Exposure, cluster: str, group: str) -> None:
     """Refuse a route to the target group of a cluster's service, before anything is created."""
     if outdated := outdated_balancers(call.state):
         raise Rejected(refusal(outdated[0]))
     for route in wish.routes(call.state):
-        action = "CreateRule" if _listener(call, route.port) else "CreateListener"
+        action = "CreateRule" if listener_at(call, route.port) else "CreateListener"
         await _require(session, call, route, action, group)
     _listeners(session, call, wish, group)
     if group not in call.state.target_groups and (why := why_unreachable(call.state, cluster)):
         raise Failed(why)
     check_form(wish.health_path or "/", r"/[!-~]{0,1023}", "--health-path")
     if wish.certificate:
-        listener = _listener(call, wish.port)
+        listener = listener_at(call, wish.port)
         if listener is None or wish.certificate not in listener.certificates:
             await session.permissions.require_secret(wish.certificate)
         await check_certificates(
@@ -359,9 +352,9 @@ async def _withdraw(session: Session, call: Call, view: ServiceView, wish: Expos
 
 async def _remove_abandoned(session: Session, call: Call, wish: Exposure, service: str) -> bool:
     """Remove a route that has outlived its service's record; say whether there was one."""
-    listener = _listener(call, wish.port)
+    listener = listener_at(call, wish.port)
     rule = _rule(listener, wish) if listener else None
-    if rule is None or not _is_abandoned(call, rule):
+    if rule is None or not is_abandoned(call, rule):
         return False
     await delete_unused(session, call, await remove_route(session, call, wish, service, {*groups_of(rule)}))
     return True
@@ -371,29 +364,15 @@ async def remove_route(session: Session, call: Call, wish: Exposure, service: st
     """Remove the route to one of a service's ``own`` groups; return that group."""
 
     def decide() -> tuple[list[Mutation], str]:
-        listener = _listener(call, wish.port)
+        listener = listener_at(call, wish.port)
         rule = _rule(listener, wish) if listener else None
         groups = destinations_of(rule) if rule else []
         if listener is None or rule is None or len(groups) != 1 or groups[0] not in own:
             raise invalid(f"service {service} is not exposed at port {wish.port} with that host and path")
-        return [without_rules(listener, [rule]), *_without_plain_twin(call, listener, rule)], groups[0]
+        return [without_rules(listener, [rule]), *without_plain_twin(call, listener, rule)], groups[0]
 
     await _require(session, call, wish, "DeleteRule", decide()[1])
     return await change(call, decide)
-
-
-def _without_plain_twin(call: Call, listener: Listener, rule: Rule) -> list[Mutation]:
-    """Left alone, the route that was redirected would serve the host unencrypted."""
-    plain = _listener(call, settings_of(call.state).http_port)
-    if plain is None or plain is listener or all(rule != secured for _, secured in secured_rules(listener)):
-        return []
-    secured_at = (at.record for at in call.state.listeners.values() if at.record is not listener)
-    if any(one.conditions == rule.conditions for other in secured_at for _, one in secured_rules(other)):
-        return []  # it is redirected to another port now
-    route = rule.conditions, destinations_of(rule)
-    twins = [twin for twin in plain.rules if (twin.conditions, destinations_of(twin)) == route]
-    twins = [one for one in twins if all(tag in one.tags for tag in rule.tags if tag.key == PROJECT_TAG)]
-    return [without_rules(plain, twins)] if twins and plain.balancer in SHARED else []
 
 
 async def delete_unused(session: Session, call: Call, group: str) -> None:
@@ -404,7 +383,7 @@ async def delete_unused(session: Session, call: Call, group: str) -> None:
 async def _require(session: Session, call: Call, wish: Exposure, action: str, group: str) -> None:
     """Require an action on a target group, and on the port's listener unless that is shared."""
     await session.permissions.require(f"{SERVICE}:{action}", group_resource(call, group))
-    if (listener := _listener(call, wish.port)) and listener.balancer not in SHARED:
+    if (listener := listener_at(call, wish.port)) and listener.balancer not in SHARED:
         await session.permissions.require(f"{SERVICE}:{action}", _resource_of(call, listener))
 
 
@@ -504,10 +483,6 @@ async def _group(
     return arn
 
 
-def _listener(call: Call, port: int) -> Listener | None:
-    return next((at.record for at in call.state.listeners.values() if at.record.port == port), None)
-
-
 def _rule(listener: Listener, wish: Exposure) -> Rule | None:
     """Return the rule that has exactly these conditions."""
     rules = (*listener.rules, default_rule(listener))
@@ -530,10 +505,10 @@ def _check_https(session: Session, call: Call, wish: Exposure, group: str) -> No
     claim = Rule(id="", priority=0, conditions=wish.conditions)
     for listener in (at.record for at in state.listeners.values()):
         _require_own(session, call, listener, filter(hosts_of, overlapped(listener, claim)))
-    secure = _listener(call, wish.port)
+    secure = listener_at(call, wish.port)
     if not (secure and wish.domain in dict(secured_rules(secure))):
         hint = f"That route has no host, so it may serve {wish.domain}. Ask an operator to run this once."
-        for listener in filter(None, (_listener(call, route.port) for route in wish.routes(state))):
+        for listener in filter(None, (listener_at(call, route.port) for route in wish.routes(state))):
             forwarding = filter(groups_of, (*listener.rules, default_rule(listener)))
             _require_own(session, call, listener, (rule for rule in forwarding if not hosts_of(rule)), hint)
     if secure and wish.secret not in secure.certificates:
@@ -547,7 +522,7 @@ def _check_https(session: Session, call: Call, wish: Exposure, group: str) -> No
 
 def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listener:
     """Return the port's listener with the route to a group."""
-    listener = _listener(call, wish.port) or _new_listener(session, call, wish, group)
+    listener = listener_at(call, wish.port) or _new_listener(session, call, wish, group)
     if listener.protocol != wish.protocol:
         raise invalid(f"port {wish.port} serves {listener.protocol}, not {wish.protocol}")
     if wish.secret and wish.secret not in listener.certificates:
@@ -563,7 +538,7 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
     if rule is not None and rule.actions == forward:
         tags = ()  # a project does not take over a route that it finds, so it never removes one
     elif rule is not None:
-        if not (_is_abandoned(call, rule) or (tags and tags[0] in rule.tags)):
+        if not (is_abandoned(call, rule) or (tags and tags[0] in rule.tags)):
             taken = ", ".join(groups_of(rule)) or "another action"
             raise invalid(
                 f"these requests to port {wish.port} go to {taken}: use another port, a --host or a --path"
@@ -641,46 +616,6 @@ def _require_own(
             other = ", ".join(groups) or "another rule"
             why = f"this route would take requests from {other}, which is not yours"
             raise Failed(why, hint or "Use a --host of your own, without wildcards, or another port.")
-
-
-def overlapped(listener: Listener, new: Rule) -> Iterator[Rule]:
-    """Yield the rules that may lose requests to a new one, or that claim one of its hosts.
-
-    A host goes to whoever claims it first, with all its paths. Rules for any host yield to an exact one.
-    """
-
-    def patterns(rule: Rule, field: str) -> list[str]:
-        return [value for each in rule.conditions if each.field == field for value in each.values]
-
-    def overlaps(rule: Rule, field: str) -> bool:
-        pairs = itertools.product(patterns(rule, field) or ["*"], patterns(new, field) or ["*"])
-        return any(_may_both_match(*pair) for pair in pairs)
-
-    hosts = patterns(new, "host-header")
-    is_exact = bool(hosts) and not set("".join(hosts)) & set("*?")
-    for rule in (*listener.rules, default_rule(listener)):
-        if hosts and patterns(rule, "host-header"):
-            takes = overlaps(rule, "host-header")
-        else:
-            is_later = not rule.conditions or rule.priority > new.priority
-            takes = is_later and not is_exact and overlaps(rule, "path-pattern")
-        if takes and rule.actions != NOT_FOUND:
-            yield rule
-
-
-def _may_both_match(one: str, other: str) -> bool:
-    """Whether some text may match two patterns. It compares their literal ends, and errs towards yes."""
-    ours, theirs = re.split(r"[*?]", one.lower()), re.split(r"[*?]", other.lower())
-    if len(ours) == len(theirs) == 1:
-        return ours == theirs
-    starts = ours[0].startswith(theirs[0]) or theirs[0].startswith(ours[0])
-    return starts and (ours[-1].endswith(theirs[-1]) or theirs[-1].endswith(ours[-1]))
-
-
-def _is_abandoned(call: Call, rule: Rule) -> bool:
-    """Say whether a rule forwards only to groups without targets, as when their service was removed."""
-    groups, served = groups_of(rule), balanced_services(call.state)
-    return bool(groups) and not any(name in served or call.state.registered_targets(name) for name in groups)
 
 
 def is_served(state: ClusterState, port: int, group: str, *, may_be_starting: bool = False) -> bool:

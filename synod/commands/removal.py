@@ -12,15 +12,8 @@ from journal.offers import Mutation
 from synod.api.aws.errors import DENIED, ApiError
 from synod.api.elbv2.lookup import SERVICE, Call, change, default_rule
 from synod.api.elbv2.moves import destinations_of
-from synod.commands.expose import (
-    SHARED,
-    WITH_SERVICE_TAG,
-    Exposure,
-    delete_unused,
-    group_name,
-    group_resource,
-    without_rules,
-)
+from synod.api.elbv2.planning import SHARED, without_rules
+from synod.commands.expose import WITH_SERVICE_TAG, Exposure, delete_unused, group_name, group_resource
 from synod.commands.services import is_inactive, listed, permitted_service, progress_lines
 from synod.commands.session import Json, Rejected, Session
 from synod.commands.waiting import wait_showing

@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from cluster.containers.ad_hoc import family_of_command
 from cluster.records import Schedule, TaskDefinition
-from schedulers.run_task import family_of_command
 
 Options = Mapping[str, Any]
 """By the names of ``put_schedule``'s parameters."""

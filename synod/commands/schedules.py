@@ -13,20 +13,21 @@ from typing import Annotated
 
 from cluster import keys, offers
 from cluster.batch.submission import Submission
+from cluster.containers.ad_hoc import family_of_command
 from cluster.containers.runtimes import ignored_image
 from cluster.ops import ClusterError, find_definition, near
 from cluster.records import Overlap, QueuedRun, RunState, Schedule
 from cluster.records.jobs import Job, JobState
 from cluster.records.schedules import SCHEDULES_MAX
 from cluster.state import ClusterState, ScheduleView
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.time_zones import zone_of
 from cluster.update import change
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.job.why import why_job_waits, why_waiting
-from schedulers.run_task import define_command, family_of_command
+from schedulers.run_task import define_command
 from schedulers.schedule.decide import check_due, next_due
-from schedulers.schedule.fields import ExpressionInvalid
-from schedulers.schedule.zones import zone_of
 from synod.api.auth.policy.charging import check_restart, check_trigger, on_work, shown_families
 from synod.api.auth.policy.tenants import team_of_schedule
 from synod.commands.schedule_options import Options, differences, is_of_command, options_of, with_kept

@@ -20,10 +20,11 @@ from cluster.state import ClusterState, TaskView
 from cluster.status.progress import tasks_progress
 from synod.commands.session import Json, Misused, Rejected, Session, validating
 from synod.commands.waiting import wait_showing
+lazy from cluster.containers.ad_hoc import family_of_command
 lazy from cluster.fit.feasible import POOL
 lazy from schedulers import run_task
 lazy from schedulers.placement import strategy_of
-lazy from schedulers.run_task import RunResult, family_of_command, have_stopped
+lazy from schedulers.run_task import RunResult, have_stopped
 lazy from synod.api.ecs.expressions import CONSTRAINTS_MAX
 lazy from synod.api.ecs.run_task import STRATEGIES_MAX
 lazy from synod.commands.runs import attribute_constraints, queue_run

@@ -22,6 +22,7 @@ from agent.docker import pause
 from agent.docker.api import DockerApi, DockerError
 from agent.host.resolv_conf import nameservers
 from agent.net.namespaces import within
+from cluster.containers.ad_hoc import definition_of_command
 from cluster.containers.runtimes import DOCKER, runtimes_of
 from cluster.feed import SharedFeed
 from cluster.network.targets import targets_of_task
@@ -41,7 +42,7 @@ from cluster.state import InstanceView, TaskView
 from journal.client import Journal
 from journal.errors import JournalError, Unavailable
 from journal.util.endpoints import endpoint_of
-from schedulers.run_task import RunRequest, definition_of_command, run_tasks
+from schedulers.run_task import RunRequest, run_tasks
 from synod.doctor.facts import Trial
 
 STARTED_BY = "synod-doctor"

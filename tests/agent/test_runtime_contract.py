@@ -16,9 +16,10 @@ import trio.testing
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker import DockerRuntime, Pull
 from agent.docker.api import DockerApi
-from agent.runtime import MemoryRuntime, Runtime
+from agent.runtime import Runtime
 from journal.program.logs import get_logger
 from tests.dockerd import Dockerd
+from tests.support.agent.memory_runtime import MemoryRuntime
 from tests.support.agent.processes import DEADLINE_S
 from tests.support.agent.runtimes import docker, local, processes
 

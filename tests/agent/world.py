@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from agent.control.loop import Agent
 from agent.host.folder import AgentFolder
-from agent.runtime import MemoryRuntime, Runtime
+from agent.runtime import Runtime
 from agent.sessions.command import CannotRun
 from agent.task_hooks import HookRunner
 from cluster.feed import ClusterFeed, follow
@@ -23,6 +23,7 @@ from journal.node.loop import IDLE_TICK_S
 from journal.program.logs import get_logger
 from schedulers.run_task import RunRequest, RunResult, run_tasks
 from tests.journal.node.cluster import ByEndpoint, Cluster, running
+from tests.support.agent.memory_runtime import MemoryRuntime
 
 CLUSTER = "default"
 WITHIN_S = 60.0

@@ -8,8 +8,8 @@ import trio
 from cluster.batch.submission import Submission
 from cluster.records.bundles import Bundle, JobFiles
 from cluster.storage.bundles import files_key
+from cluster.syntax.time_zones import zone_of
 from schedulers.schedule.decide import decide
-from schedulers.schedule.zones import zone_of
 from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER
 from tests.api.test_job_triggers import TIMES, job

@@ -9,10 +9,10 @@ from botocore.awsrequest import AWSRequest
 
 from cluster import keys
 from cluster.records.events import DEAD, Delivery
+from cluster.syntax.time_zones import zone_of
 from journal.errors import RevisionCompacted
 from journal.offers import prefix_range
 from schedulers.schedule.decide import decide
-from schedulers.schedule.zones import zone_of
 from synod.api.ecs.arns import EcsArns
 from synod.api.ecs.deleted import job_definitions
 from synod.api.events.timers import RuleTimers

@@ -16,6 +16,7 @@ from cluster.records import Overlap, RunState, ScheduleProgress
 from cluster.records.events import Fired, Rule
 from cluster.state import At
 from cluster.status.processes import of_processes
+from cluster.syntax.time_zones import zone_of
 from journal.errors import Unavailable
 from journal.model.clocks import Choice, choose
 from journal.model.heartbeats import PROCESSES_MAX, TTL_S, Heartbeat, Heartbeats
@@ -29,7 +30,6 @@ from journal.security.policy import Caller
 from journal.status import PeerStatus
 from journal.types import NodeId, Slot
 from schedulers.schedule.decide import RAN_EARLY, next_due, repair
-from schedulers.schedule.zones import zone_of
 from synod.api.core.queues import Queues
 from synod.api.events import timing
 from tests.schedulers.service_world import CLUSTER, ServiceWorld

@@ -13,6 +13,7 @@ from trio.testing import MockClock, assert_checkpoints
 
 from cluster import offers
 from cluster.codec import RecordInvalid
+from cluster.containers.ad_hoc import definition_of_command, family_of_command
 from cluster.feed import ClusterFeed, follow, share
 from cluster.ops import (
     InstanceNotFound,
@@ -30,15 +31,7 @@ from journal.client.errors import OfferId
 from journal.errors import JournalError, Unavailable
 from journal.offers import Offer, Verdict
 from schedulers.placement import Request, need_of, place
-from schedulers.run_task import (
-    RunRequest,
-    RunResult,
-    definition_of_command,
-    family_of_command,
-    have_stopped,
-    run_command,
-    run_tasks,
-)
+from schedulers.run_task import RunRequest, RunResult, have_stopped, run_command, run_tasks
 from tests.agent.world import CLUSTER, World, memory_runtime, world
 
 

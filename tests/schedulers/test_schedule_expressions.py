@@ -8,8 +8,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from schedulers.schedule.expression import times
-from schedulers.schedule.fields import ExpressionInvalid
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.schedules import times
 from tests.harness.sets import long
 
 BERLIN = ZoneInfo("Europe/Berlin")

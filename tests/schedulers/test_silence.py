@@ -9,7 +9,6 @@ import trio
 
 from agent.decide.model import Phase
 from agent.docker.restarts import STOPPED
-from agent.runtime import MemoryRuntime
 from cluster import keys, offers
 from cluster.alarms import built_in
 from cluster.fit.demands import JOB_DIRECTORIES
@@ -24,6 +23,7 @@ from synod.api.cloudwatch.health_alarms import HealthAlarms
 from synod.api.ecs.present import task_version
 from tests.agent.world import CLUSTER, world
 from tests.schedulers.test_service_loop import create, is_steady, running, update
+from tests.support.agent.memory_runtime import MemoryRuntime
 from tests.support.controllers import run_controllers
 from tests.support.schedulers.jobs import C
 from tests.support.schedulers.pools import BOOT_S, PoolWorld

@@ -20,7 +20,6 @@ import trio
 
 from agent.control.loop import Agent
 from agent.host.folder import AgentFolder
-from agent.runtime import MemoryRuntime
 from agent.sessions.command import CannotRun
 from agent.task_hooks import HookRunner
 from cluster import keys
@@ -40,6 +39,7 @@ from journal.util.open_files import raise_limit
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench.moto import CLUSTER
 from synod.local import LocalCluster
+from tests.support.agent.memory_runtime import MemoryRuntime
 
 CPU, MEMORY_MIB = 16_384, 65_536
 ZONES = ("a", "b", "c")

@@ -7,10 +7,10 @@ from typing import Any
 
 from cluster.autoscaling.scaling import Scaled
 from cluster.records.scaling import ACTIONS_MAX, Scaling, ScheduledAction
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.schedules import normalized, times
+from cluster.syntax.time_zones import zone_of
 from schedulers.scaling.timetable import next_at
-from schedulers.schedule.expression import normalized, times
-from schedulers.schedule.fields import ExpressionInvalid
-from schedulers.schedule.zones import zone_of
 from synod.api.autoscaling import lookup
 from synod.api.autoscaling.lookup import TARGET, Call
 from synod.api.aws.errors import invalid, translate

@@ -18,13 +18,13 @@ from cluster.secrets import task_keys
 from cluster.state import ClusterState
 from cluster.status.health import Health, balancer_health, balancer_names, process_health
 from cluster.storage.volumes import locate, volumes_of_service
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.time_zones import zone_of
 from journal.errors import JournalError
 from journal.offers import prefix_range
 from journal.util.endpoints import endpoint_of
 from schedulers.job.runs import STEP, task_id
 from schedulers.schedule.decide import next_due
-from schedulers.schedule.fields import ExpressionInvalid
-from schedulers.schedule.zones import zone_of
 from synod.api.auth.policy.charging import shown_families
 from synod.api.auth.policy.needs import Need
 from synod.api.auth.policy.principals import User

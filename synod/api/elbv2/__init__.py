@@ -5,6 +5,7 @@
 ``balancers``   load balancers
 ``listeners``   their ports and certificates
 ``rules``       what a listener does with which request
+``planning``    which routes overlap, and what a removal leaves
 ``actions``     actions and conditions: checked, and shown
 ``groups``      target groups
 ``targets``     their targets, and how healthy these are

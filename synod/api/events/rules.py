@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any
 
 from cluster.records.events import DEFAULT_BUS, Rule, TargetPayer, bus_of
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.schedules import times
 from cluster.update import SetAside
-from schedulers.schedule.expression import times
-from schedulers.schedule.fields import ExpressionInvalid
 from synod.api.auth.policy.charging import check_restart
 from synod.api.aws import tags
 from synod.api.aws.errors import ApiError, invalid, translate

@@ -12,10 +12,10 @@ from typing import Any
 from cluster.keys import uuid_of
 from cluster.records.events import PUBLISHED, Entry, Fired, Published, Rule, fired_key, rule_key
 from cluster.state import At
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.schedules import times
 from journal.model.clocks import is_future
 from journal.offers import Offer, Put
-from schedulers.schedule.expression import times
-from schedulers.schedule.fields import ExpressionInvalid
 from synod.api.aws.arns import Arns
 from synod.api.events.arns import Sink, rule_arn, sink_of
 from synod.api.events.inputs import depends_on_event

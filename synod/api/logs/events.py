@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 from agent.client.logs import LogsAway
 from agent.client.merge import Stream, merged
 from agent.logs.lines import BYTES_MAX, LINES_MAX, Line, Wanted
-from agent.logs.patterns import json_passes
 from agent.logs.pushed import FIELD_MAX, PLACE_DIGITS
 from cluster.query.automaton import WORK_MAX, Budget
+from cluster.query.log_patterns import json_passes
 from synod.api.aws.arns import Arns
 from synod.api.aws.errors import ApiError, invalid, server
 from synod.api.aws.parameters import acts_on

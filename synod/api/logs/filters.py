@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from agent.logs.patterns import expressions_in
 from cluster.measure.buckets import NO_UNIT
+from cluster.query.log_patterns import expressions_in
 from cluster.records.logs import LogGroup, MetricFilter
 from cluster.records.metrics import Metric
 from synod.api.aws.arns import Arns

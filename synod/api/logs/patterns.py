@@ -1,8 +1,8 @@
-"""Filter patterns (``agent.logs.patterns``), with the API's errors. PURE."""
+"""Filter patterns (``cluster.query.log_patterns``), with the API's errors. PURE."""
 
 from collections.abc import Callable
 
-from agent.logs import patterns
+from cluster.query import log_patterns as patterns
 from cluster.query.automaton import Budget
 from synod.api.aws.errors import invalid, translate
 

@@ -7,12 +7,12 @@ from typing import Any
 from cluster import keys, offers
 from cluster.records.schedules import SCHEDULES_MAX, STARTING_DEADLINE_S, Origin, Schedule
 from cluster.state import ClusterState, ScheduleView
+from cluster.syntax.cron_fields import ExpressionInvalid
+from cluster.syntax.schedules import normalized
+from cluster.syntax.time_zones import zone_of
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.schedule.decide import check_due
-from schedulers.schedule.expression import normalized
-from schedulers.schedule.fields import ExpressionInvalid
-from schedulers.schedule.zones import zone_of
 from synod.api.aws.arns import Arns
 from synod.api.aws.errors import invalid, translate
 from synod.api.aws.parameters import acts_on

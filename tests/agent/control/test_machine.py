@@ -8,11 +8,11 @@ import trio
 from trio.testing import MockClock
 
 from agent.decide.model import ContainerState, Phase
-from agent.runtime import MemoryRuntime
 from cluster.ops import stop_task
 from cluster.records import ContainerDefinition, HealthCheck, HealthStatus, PortMapping, RestartPolicy
 from cluster.state import ClusterState
 from tests.agent.world import CLUSTER, World, memory_runtime, world
+from tests.support.agent.memory_runtime import MemoryRuntime
 
 RESTART = RestartPolicy(enabled=True, restart_attempt_period=60)
 

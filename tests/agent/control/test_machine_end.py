@@ -10,7 +10,6 @@ from structlog.testing import capture_logs
 
 from agent.control.shutdown import Exit
 from agent.decide.machine_end import DRAIN_S_MAX
-from agent.runtime import MemoryRuntime
 from agent.supervision.boot_notes import note_stop
 from cluster import keys
 from cluster.offers.tasks import stopping
@@ -26,6 +25,7 @@ from synod.api.mesos.updates import end_of
 from tests.agent.decide.test_traffic import hold
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.schedulers.test_service_loop import Copies, create, is_steady
+from tests.support.agent.memory_runtime import MemoryRuntime
 
 
 def note(path):

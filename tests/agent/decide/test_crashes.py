@@ -15,12 +15,12 @@ from trio.testing import MockClock
 from agent.control.loop import Agent
 from agent.decide.actions import Action, Report
 from agent.decide.model import LocalTask, Phase
-from agent.runtime import MemoryRuntime
 from cluster.ops import stop_task
 from cluster.records import ContainerDefinition
 from journal.errors import JournalError
 from tests.agent.world import CLUSTER, World, memory_runtime, world
 from tests.harness.sets import in_ci, long
+from tests.support.agent.memory_runtime import MemoryRuntime
 
 
 class Crash(Exception):

@@ -18,7 +18,6 @@ from agent.decide.admission import Room
 from agent.decide.model import ContainerState, LocalTask, Phase, Signalled
 from agent.decide.reconcile import Decision
 from agent.decide.view import View
-from agent.runtime import MemoryRuntime
 from cluster.records import (
     ContainerDefinition,
     ContainerDependency,
@@ -40,6 +39,7 @@ from cluster.records import (
 )
 from cluster.state import At
 from journal.types import Revision
+from tests.support.agent.memory_runtime import MemoryRuntime
 from tests.support.examples import examples
 
 START, COMPLETE, SUCCESS, HEALTHY = DependencyCondition

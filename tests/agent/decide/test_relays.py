@@ -10,7 +10,6 @@ import pytest
 import trio
 
 from agent.decide.model import Phase
-from agent.runtime import MemoryRuntime
 from cluster import keys, offers
 from cluster.batch.jobs import attempt_pages
 from cluster.fit.demands import JOB_DIRECTORIES, RELAYS
@@ -26,6 +25,7 @@ from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.chaos.history.jobs import JobHistory
 from tests.chaos.history.placements import Placements
 from tests.harness.sets import long
+from tests.support.agent.memory_runtime import MemoryRuntime
 from tests.support.controllers import run_controllers
 
 pytestmark = pytest.mark.slow

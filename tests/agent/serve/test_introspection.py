@@ -15,11 +15,11 @@ from trio.testing import MockClock
 
 from agent.control.loop import Agent
 from agent.decide.model import ContainerState, Phase
-from agent.runtime import MemoryRuntime
 from agent.serve.introspection import Names, pages, serve
 from cluster.records import ContainerDefinition, HealthCheck, HealthStatus, NetworkBinding
 from journal.http import Request
 from tests.agent.world import memory_runtime, world
+from tests.support.agent.memory_runtime import MemoryRuntime
 
 NAMES = Names("eu-west-9", "210987654321")
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from agent.logs.patterns import FilterInvalid, matcher
 from cluster.query.automaton import Budget
+from cluster.query.log_patterns import FilterInvalid, matcher
 from tests.support.examples import examples
 
 LINE = r"""{"level": "error", "ms": 150.0, "code": "503", "id": 9007199254740993, "ok": false, "no": null,

@@ -19,12 +19,12 @@ from cluster.records.scaling import (
     Steps,
     Tracking,
 )
+from cluster.syntax.time_zones import zone_of
 from schedulers.scaling import samples
 from schedulers.scaling.decide import Facts, Memory, decide
 from schedulers.scaling.samples import Serving
 from schedulers.scaling.steps import Breach
 from schedulers.scaling.tracking import Sample
-from schedulers.schedule.zones import zone_of
 
 NOON = datetime(2030, 1, 7, 12, tzinfo=UTC).timestamp()
 CPU = Tracking(measure=Measure.CPU, target=60)

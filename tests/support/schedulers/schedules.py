@@ -5,9 +5,9 @@ from cluster.offers.schedules import put_schedule
 from cluster.records import ContainerDefinition, QueuedRun, Schedule, TaskDefinition
 from cluster.records.jobs import JobState, JobStatus
 from cluster.state import ClusterState
+from cluster.syntax.time_zones import zone_of
 from journal.offers import Delete, Offer, Put
 from schedulers.schedule.decide import decide
-from schedulers.schedule.zones import zone_of
 from tests.cluster.naive import NaiveJournal, Refused
 
 CLUSTER = "c"

@@ -20,13 +20,14 @@ from journal import sync
 from journal.offers import Delete, Offer, Put, prefix_range
 from synod.api.core.live import WAIT_TIMEOUT_S
 from synod.api.elbv2.listeners import LISTENERS_MAX
+from synod.api.elbv2.planning import NOT_FOUND, overlapped
 from synod.cli.api_client import KeyTarget
 from synod.cli.app import run
 from synod.cli.client import call
 from synod.cli.failures import CommandFailed, unavailable
 from synod.cli.profiles import settings_of
 from synod.cli.status_problems import LISTENERS
-from synod.commands.expose import NOT_FOUND, Exposure, overlapped
+from synod.commands.expose import Exposure
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan

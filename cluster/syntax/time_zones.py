@@ -5,7 +5,7 @@ from datetime import tzinfo
 from functools import lru_cache
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from schedulers.schedule.fields import ExpressionInvalid
+from cluster.syntax.cron_fields import ExpressionInvalid
 
 _NAME = re.compile(r"[A-Za-z0-9_+-]{1,40}(/[A-Za-z0-9_+-]{1,40}){0,2}")
 

@@ -11,8 +11,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from itertools import product
 
-from journal.util.lazy import dataclass
-from schedulers.schedule.fields import (
+from cluster.syntax.cron_fields import (
     DAY,
     HOURS,
     MINUTES,
@@ -26,6 +25,7 @@ from schedulers.schedule.fields import (
     day_of_week,
     weekday_of,
 )
+from journal.util.lazy import dataclass
 
 EXPRESSION_MAX = 256
 """Characters."""

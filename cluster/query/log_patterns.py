@@ -8,8 +8,8 @@ import re
 from collections.abc import Callable
 from functools import partial
 
-from agent.logs.json_patterns import JsonPattern
 from cluster.query.automaton import Budget, BudgetSpent, PatternInvalid
+from cluster.query.json_patterns import JsonPattern
 from cluster.query.regex import searching
 
 _TERM = re.compile(r"""\s*([?-]?)(?:"((?:[^"\\]|\\.)*)"|%([^%]+)%|([^\s"]+))(?=\s|$)""")
