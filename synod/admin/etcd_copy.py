@@ -43,7 +43,7 @@ class State(NamedTuple):
 class Stage(IntEnum):
     UNLEASED_KEYS = 0
     GRANTS = 1
-    """Data of 1.0.0: only it stored this one."""
+    """Data that 1.1.0 reads: builds between 1.0.0 and it stored this one."""
     LEASED_KEYS = 2
 
 

@@ -44,7 +44,7 @@ class SharedLeases(NamedTuple):
     ids: Sequence[int] = ()
     destination: str = ""
     renewed_after_s: float = 0.0
-    """Data of 1.0.0: it stored this in place of ``ends_s``: every lease had its whole TTL then."""
+    """Data that 1.1.0 reads: builds before it stored this in place of ``ends_s``."""
     renewed_before_s: float = 0.0
     """A later renewal is a client's."""
     ends_s: Sequence[int] = ()

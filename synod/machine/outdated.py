@@ -2,11 +2,13 @@
 
 from pathlib import Path
 
+from agent.host import scope
 from agent.process.files import attempt_folder
 from agent.supervision.state import read_json
 from cluster.feed import follow
 from cluster.outdated import outdated_agents, outdated_balancers, outdated_programs, refusal
 from journal.client import Journal
+from journal.rpc.releases import NodeTooOld
 from journal.status import NodeStatus
 from synod.local.tasks import running_containers
 from synod.machine.folder import MachineError
@@ -17,8 +19,11 @@ UNCHANGED = "Nothing was restarted; --force goes on all the same."
 
 
 async def require_current_programs(journal: Journal) -> None:
-    """Raise ``MachineError`` for a scheduler or an API. Nodes that do not answer are passed over."""
+    """Raise ``MachineError`` for a node, a scheduler or an API. Nodes that do not answer are passed over."""
     replies = (await journal.statuses(timeout_s=ASK_S)).values()
+    for reply in replies:
+        if isinstance(reply, NodeTooOld):
+            raise MachineError(str(reply), UNCHANGED)
     _refuse(outdated_programs(reply for reply in replies if isinstance(reply, NodeStatus)))
 
 
@@ -42,7 +47,7 @@ def require_tasks_outside_unit(agent: Path) -> None:
     of a supervisor does not matter otherwise: an agent knows it only by its files.
     """
     tasks = sorted({folder.parent.name for folder in running_containers([agent]) if _is_in_unit(folder)})
-    if tasks:
+    if tasks and not scope.can_restart_beside_tasks():
         raise MachineError(
             f"these tasks run inside {AGENT_UNIT}, as before release 1.0.0: {', '.join(tasks[:10])}",
             f"Redeploy their services, or let them end. {UNCHANGED}",

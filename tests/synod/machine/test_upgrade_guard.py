@@ -12,6 +12,8 @@ from cluster import keys
 from cluster.records.balancing import BalancerProcess
 from journal.errors import Unavailable
 from journal.model.heartbeats import Heartbeat
+from journal.rpc.pb import journal_pb2
+from journal.rpc.releases import NodeTooOld, check_status
 from journal.status import NodeMember, NodeStatus
 from synod.machine import outdated, running
 from synod.machine.folder import MachineError
@@ -28,10 +30,12 @@ def test_a_voter_whose_disk_hangs_does_not_count(monkeypatch, is_unwell):
     assert running._unwell_voters(Mock(), Mock(node=1)) == [f"node 2: {health}"] * is_unwell
 
 
-def upgrade(monkeypatch, tmp_path, roles, *, level=3, force=False):
+def upgrade(monkeypatch, tmp_path, roles, *, level=3, force=False, other=None):
     """Upgrade a machine whose nodes list a scheduler of this level; return whether it restarted anything."""
     status = Mock(NodeStatus, processes=[Heartbeat("scheduler", "db2", level=level)])
-    journal = Mock(statuses=AsyncMock(return_value={"db1:7401": status, "db2:7401": Unavailable("down")}))
+    journal = Mock(
+        statuses=AsyncMock(return_value={"db1:7401": status, "db2:7401": other or Unavailable("down")})
+    )
     monkeypatch.setattr(running.roster, "on_journal", lambda _folder, use: trio.run(use, journal))
     monkeypatch.setattr(running, "_restart", restart := Mock())
     running.upgrade(Mock(path=tmp_path, read=lambda: Mock(roles=roles)), Mock(), print, force=force)
@@ -45,6 +49,14 @@ def test_an_upgrade_is_refused_beside_a_scheduler_of_1_0_0(monkeypatch, tmp_path
     assert upgrade(monkeypatch, tmp_path, [role], level=2, force=True)
 
 
+@pytest.mark.parametrize("role", [SERVER, WORKER])
+def test_an_upgrade_is_refused_beside_a_node_of_1_0_0(monkeypatch, tmp_path, role):
+    with pytest.raises(NodeTooOld) as refusal:
+        check_status(journal_pb2.NodeStatus(cluster="prod", node=2), "db2:7401")
+    with pytest.raises(MachineError, match=r"node 2 at db2:7401 runs a release before 1\.1\.0: upgrade"):
+        upgrade(monkeypatch, tmp_path, [role], other=refusal.value)
+
+
 async def test_a_server_names_a_balancer_of_1_0_0(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, schedulers=0, teams=(), agents="a") as cluster:
         journal = cluster.here.journal
@@ -55,14 +67,18 @@ async def test_a_server_names_a_balancer_of_1_0_0(tmp_path, autojump_clock):
 
 
 @pytest.mark.parametrize(
-    ("unit", "is_running", "is_refused"),
+    ("unit", "is_running", "systemd", "is_refused"),
     [
-        ("system.slice/synod-agent.service", True, True),
-        ("system.slice/synod-agent.service", False, False),
-        ("synod.slice/synod-agent-tasks.scope", True, False),
+        ("system.slice/synod-agent.service", True, 258, True),
+        ("system.slice/synod-agent.service", True, 257, False),
+        ("system.slice/synod-agent.service", False, 258, False),
+        ("synod.slice/synod-agent-tasks.scope", True, 258, False),
     ],
 )
-def test_a_running_task_in_the_agents_unit_is_named(monkeypatch, tmp_path, unit, is_running, is_refused):
+def test_a_running_task_in_the_agents_unit_is_named(
+    monkeypatch, tmp_path, unit, is_running, systemd, is_refused
+):
+    monkeypatch.setattr("agent.host.scope._systemctl", lambda *_: f"systemd {systemd}")
     (container := tmp_path / "agent/tasks/t1/main").mkdir(parents=True)
     process = {
         "pid": os.getpid(),
