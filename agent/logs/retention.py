@@ -90,8 +90,8 @@ class Retention:
         for stream in self._droppable():
             sizes[stream.about.group] += stream.size
         group = max(sizes, key=sizes.__getitem__, default="")
-        return (
-            f"its logs are near what its disk allows, at which"
+        return (  # Upgrade from 1.1.0: its API clears the alarm unless the text has "the disk of"
+            f"its logs are near what the disk of the machine allows, at which"
             f" {f'group {group} loses its oldest lines' if group else 'lines are lost'}:"
             " shorten a retention, delete a group, or add disk space"
         )

@@ -70,9 +70,10 @@ def _risk_to_quorum(leader: NodeStatus, alarms: Mapping[NodeId, Collection[str]]
 def _of_clocks(statuses: Collection[NodeStatus], now: float) -> Iterator[Problem]:
     times = {status.node: status.time_ms / 1000 for status in statuses if status.time_ms}
     agreed = majority_time(times.values(), len(times)) if len(times) > 1 else None
+    is_alone = all(len(status.members) == 1 for status in statuses)
     for node, time in sorted(times.items()):
         if agreed is None:  # nothing shows whose clock is wrong
-            yield ProblemType.NODE_CLOCK.of(node, text=None)
+            yield ProblemType.NODE_CLOCK.of(node, text="" if is_alone else None)
             if not agree(time, now):
                 yield ProblemType.OWN_CLOCK.of(
                     text=f"node {node}: its clock is {skew_text(time - now)} this machine's"

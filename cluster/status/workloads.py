@@ -7,7 +7,6 @@ from itertools import islice
 from math import inf
 
 from cluster.network import https
-from cluster.outdated import outdated_balancers, refusal
 from cluster.records import Deployment, LastStatus, RolloutState, ServiceStatus
 from cluster.records.jobs import JobState
 from cluster.records.schedules import RunState
@@ -41,7 +40,6 @@ def of_state(state: ClusterState, now: float) -> Iterator[Problem]:
             yield _of_schedule(state, schedule, now)
     troubles = {name: at.record.troubles for name, at in state.balancer_processes.items()}
     yield from of_balancers(troubles, has_listeners=bool(state.listeners))
-    yield from (ProblemType.OUTDATED.of(text=refusal(name)) for name in outdated_balancers(state))
     for host in sorted(https.wanted_hosts(state)):
         certificate = https.certificate_of(state, host)
         text = https.trouble(certificate.record, now) if certificate else None

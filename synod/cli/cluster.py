@@ -40,6 +40,8 @@ from synod.local.kinds import KINDS, kind_of
 from synod.local.programs import view_programs, wait_programs
 from synod.local.size import share
 from synod.local.state import NoCluster
+lazy from cluster.status.nodes import of_settings
+lazy from cluster.status.problems import ProblemType
 lazy from synod.chaos.live import Violated, run_episodes
 
 NODES = 3
@@ -375,7 +377,10 @@ def _start(
 
 def _show(cluster: LocalCluster, as_json: bool) -> None:
     api, programs = view_api(cluster), view_programs(cluster)
-    show_views(cluster.status(), cluster.cluster_id, as_json, api, programs)
+    views = cluster.status()
+    problems = of_settings([view.said for view in views if view.said and not as_json])
+    warnings = [problem for problem in problems if problem.type is not ProblemType.UNSAFE]
+    show_views(views, cluster.cluster_id, as_json, api, programs, warnings)
     for line in () if as_json else dialect_lines(cluster):
         click.echo(line)
 
@@ -420,7 +425,6 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
 
 def _harm(cluster: LocalCluster, seed: int | None) -> None:
     """Harm the cluster until interrupted; fail where it breaks a promise."""
-
     seed = random.SystemRandom().randrange(10**6) if seed is None else seed
     try:
         with cluster.as_operator():

@@ -140,3 +140,11 @@ async def test_the_console_shows_the_nodes_problems_only_to_those_who_may_know(
         for action, count in (("synod:DescribeJournal", 1), ("cloudwatch:DescribeAlarms", 1), ("ecs:*", 0)):
             page.who = user(("Allow", action, "*"))
             assert len((await page.ask("session"))["warnings"]) == count
+
+
+@pytest.mark.parametrize(("members", "is_raised"), [(1, False), (2, True)])
+def test_a_clocks_alarm_ends_when_its_node_is_the_only_member(members, is_raised):
+    known = tuple(NodeMember(node + 1, f"h:{node}", True) for node in range(members))
+    judged = of_nodes([said(1, members=known, time_ms=1_000)], 1)
+    problems = current({Source.NODES: judged}, {BUILT_IN + "node/1/clock": "stored"})
+    assert any(problem.type is ProblemType.NODE_CLOCK for problem in problems) is is_raised

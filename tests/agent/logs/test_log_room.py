@@ -78,7 +78,7 @@ def test_on_a_full_disk_pushes_are_refused_and_a_tasks_loss_is_announced(tmp_pat
     for _ in range(40):
         limits.make_room(key := write(store, "t", rng.randbytes(4000)))
         assert store.size <= 100_000
-    assert limits.warning().startswith("its logs are near what its disk allows, at which group g loses")
+    assert "near what the disk of the machine allows, at which group g loses" in limits.warning()
     assert DROPPED in store.read(key, Wanted()).lines[0].data.decode()
     assert [line.data for line in parts.read("a-1", Wanted()).lines] == sent
 

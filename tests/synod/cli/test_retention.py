@@ -15,6 +15,7 @@ from cluster.status.nodes import of_retention
 from journal.model.retention import Retention
 from journal.sync import connect
 from synod.api.events import routing
+from synod.cli.cluster import _show as show_started
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.support.paced import until
@@ -27,7 +28,7 @@ def test_unbounded_history_is_reported_only_after_the_first_commit(revision, war
     assert any(of_retention([SimpleNamespace(revision=revision, retention=Retention())])) is warns
 
 
-def test_an_older_cluster_keeps_everything_until_one_command_bounds_it(synod, tmp_path):
+def test_an_older_cluster_keeps_everything_until_one_command_bounds_it(synod, tmp_path, capfd):
     cluster = LocalCluster.create(tmp_path / "c", nodes=1, node_args=FAST)
     here = ("--dir", str(cluster.folder))
     cluster.start()
@@ -39,6 +40,8 @@ def test_an_older_cluster_keeps_everything_until_one_command_bounds_it(synod, tm
             "all history is kept, and will fill the disks: `synod retention set`"
             in synod("status", *here).err
         )
+        show_started(cluster, as_json=False)  # as `synod up` does
+        assert "all history is kept" in capfd.readouterr().err
         assert synod("retention", "set", "--forever", "--hours", "1", *here).code == 64
         assert synod("retention", "set", "--disk-percent", "101", *here).code == 64
         assert synod("retention", "set", "--forever", *here).out == "the journal keeps everything\n"
