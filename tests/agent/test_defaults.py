@@ -23,7 +23,7 @@ def start(tmp_path: Path, monkeypatch):
 
     def start(*words: str, uid: int = 0, reaches_journal: bool = True) -> tuple[AgentOptions, list[str]]:
         given = []
-        monkeypatch.setattr("agent.main.run", given.append)
+        monkeypatch.setattr("synod.cli.agent.run", given.append)
         monkeypatch.setattr("os.geteuid", lambda: uid)
         runtime = () if "--runtime" in words else ("--runtime", "process")
         own = "--endpoints", "127.0.0.1:1", "--dir", str(tmp_path), *runtime

@@ -461,7 +461,7 @@ async def test_a_pasted_file_is_parsed_off_the_event_loop(monkeypatch):
     def load(*_):
         raise ValueError(f"on the loop: {trio.lowlevel.in_trio_task()}")
 
-    monkeypatch.setattr("synod.compose.load.load", load)
+    monkeypatch.setattr("synod.commands.projects.load", load)
     with pytest.raises(Misused, match="on the loop: False"):
         await apply_compose(AsyncMock(), cluster=CLUSTER, text="")
 

@@ -272,7 +272,7 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
         "sqs.upkeep.Upkeep.resync_s",
         "cloudwatch.store.SWEEP_S",
     ):
-        monkeypatch.setattr(f"api.{interval}", SWEEP_S)
+        monkeypatch.setattr(f"synod.api.{interval}", SWEEP_S)
     monkeypatch.setattr("cluster.status.machines.GRACE_S_DEFAULT", 0)
     monkeypatch.setattr("synod.api.cloudwatch.health_alarms.PAUSE_S", 0)
     monkeypatch.setattr("cluster.measure.buckets.RENEW_S", SWEEP_S)

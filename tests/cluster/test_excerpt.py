@@ -15,7 +15,7 @@ from journal.errors import RevisionCompacted, Unavailable
 from journal.offers import Offer, Put
 from journal.pages import Page
 from synod.cli.in_process import _Local
-from synod.commands import job_logs, job_outputs
+from synod.commands import job_outputs
 from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import C, World
 from tests.support.schedulers.pools import PoolWorld
@@ -63,7 +63,7 @@ def _no_agents(monkeypatch):
         state = (await session.shown()).state
         return [{"from": (state.task(C, each.task), state.instance(C, each.instance))} for each in attempts]
 
-    monkeypatch.setattr(job_logs, "last_lines", sources_of_logs)
+    monkeypatch.setattr("synod.commands.jobs.last_lines", sources_of_logs)
 
 
 async def compare(world, operation, **params):

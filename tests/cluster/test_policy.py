@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from cluster import keys, offers
-from cluster.access import policy, roles
+from cluster.access import policy, roles, upgrades
 from cluster.access.policy import CONDITIONS, Roles
 from cluster.access.roles import BINDINGS, Write
 from cluster.offers.succession import TAKEN_IN
@@ -31,6 +31,7 @@ from cluster.records import (
     resources,
 )
 from cluster.records.pools import MACHINE_ATTRIBUTE
+from journal.errors import PermissionDenied
 from journal.offers import (
     Adjust,
     Delete,
@@ -427,3 +428,10 @@ def test_agents_share_compiled_rules_and_none_gets_anothers_keys() -> None:
     assert own.has(b"alive/a.b") and own.have(b"cluster/c/task/a.b/", b"cluster/c/task/a.b0")
     assert not any(map(own.has, (b"alive/first", b"alive/axb", b"alive/a.bc", b"alive/a", b"x\0alive/x")))
     assert not own.have(b"cluster/c/task/a.b/", b"cluster/c/task/a.c")
+
+
+def test_a_refusal_of_an_unknown_kind_says_to_finish_the_upgrade():
+    unknown = PermissionDenied(may(caller(Role.API), Put(b"future/a", b"")))
+    assert upgrades.with_advice(unknown).endswith(upgrades.ADVICE)
+    foreign = PermissionDenied(may(caller(Role.AGENT), Put(b"future/a", b"")))
+    assert upgrades.with_advice(foreign) == str(foreign) != ""

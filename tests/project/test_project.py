@@ -181,3 +181,10 @@ def test_the_source_does_not_take_a_failed_stat_for_a_missing_file():
     in_product = {name for name in names if not name.startswith(("synod/chaos/", "scripts/"))}
     asks_dir_entries = {"agent/directories/written.py"}  # the methods of ``os.DirEntry`` do raise
     assert in_product - asks_dir_entries == {"agent/mesos/kit.py", "agent/mesos/unpack.py"}
+
+
+def test_an_applications_own_package_api_is_found(tmp_path: Path) -> None:
+    (tmp_path / "api").mkdir()  # without __init__.py, so any installed package of that name would win
+    (tmp_path / "api/main.py").write_text("print('mine')\n")
+    ran = subprocess.run([sys.executable, "-m", "api.main"], cwd=tmp_path, capture_output=True, text=True)
+    assert ran.stdout == "mine\n", ran.stderr

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from agent import main
+from agent.assembly import registration_of
 from agent.control.presence import AgentError, Deregistered
 from agent.decide.reserve import UNBOUNDED, Bounds, ReserveFor, offered
 from agent.docker.bounds import bounded
@@ -29,13 +30,13 @@ OPTIONS = AgentOptions(endpoints=("127.0.0.1:1",), folder=Path("/agent"))
 )
 def test_what_is_left_for_tasks(size, reserve, left):
     assert offered(*size, reserve) == left
-    instance = main.registration_of(replace(OPTIONS, reserve_for=reserve), Size(*size), {})
+    instance = registration_of(replace(OPTIONS, reserve_for=reserve), Size(*size), {})
     assert (instance.cpu, instance.memory) == left
 
 
 def test_an_operators_numbers_are_offered_as_they_are():
     options = replace(OPTIONS, reserve_for=ReserveFor.SERVER, memory=4000)
-    instance = main.registration_of(options, Size(2048, 4096), {})
+    instance = registration_of(options, Size(2048, 4096), {})
     assert (instance.cpu, instance.memory) == (1784, 4000)
 
 

@@ -43,6 +43,6 @@ def test_numbers_that_browsers_cannot_read_are_null():
 
 def test_every_file_is_package_data():
     package = files.FOLDER.parent
-    config = tomllib.loads((package.parents[1] / "pyproject.toml").read_text())
+    config = tomllib.loads((package.parents[2] / "pyproject.toml").read_text())
     patterns = config["tool"]["setuptools"]["package-data"]["synod.api.console"]
     assert {file for pattern in patterns for file in package.glob(pattern)} == set(files.FOLDER.rglob("*"))

@@ -169,7 +169,7 @@ async def test_a_team_creates_half_of_the_queues_and_rules(shared, autojump_cloc
 async def test_a_team_creates_half_of_what_all_teams_share(
     shared, autojump_clock, monkeypatch, limit, service, operation, ending, params
 ):
-    monkeypatch.setattr(f"api.{limit}", 5)
+    monkeypatch.setattr(f"synod.api.{limit}", 5)
     async with shared() as (_, app):
 
         async def create(team, number):

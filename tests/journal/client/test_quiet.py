@@ -103,6 +103,25 @@ async def test_renewals_and_tails_move_off_a_dead_partitioned_or_stuck_follower(
         assert all_have(clients, b"a") and not world.follower.tails.open
 
 
+async def test_client_leaves_a_stuck_follower_that_is_too_busy_to_renew(autojump_clock, monkeypatch):
+    async def refuse(_self, _lease):
+        raise Overloaded("renewals_max", 1, 100)
+
+    def change(envelope):
+        is_lost = isinstance(envelope.message, Accept | Learned) and envelope.to == world.follower.config.node
+        return [] if is_lost else [envelope]
+
+    async with fleet(2, at="follower") as (world, clients):
+        monkeypatch.setattr(LocalConnection, "lease_renew", refuse)
+        for lease, _ in clients:
+            lease._router.fleet.size = 1_000
+        await trio.sleep(20)
+        world.change = change
+        await submit(world.leader, put("a"))
+        await trio.sleep(30)
+        assert all_have(clients, b"a")
+
+
 async def test_each_lease_in_a_batch_gets_its_own_result_and_an_unrenewed_one_expires(autojump_clock):
     async with forwarded() as world:
         await world.offer(*(Offer((LeaseGrant(lease, 10_000 + lease),)) for lease in (1, 2, 3)))

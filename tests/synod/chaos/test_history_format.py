@@ -14,7 +14,6 @@ def test_independent_second_history_checker_imports_nothing_from_the_project() -
     imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
     imported |= {name.name for node in ast.walk(tree) if isinstance(node, ast.Import) for name in node.names}
     assert imported == {
-        "__future__",
         "json",
         "re",
         "bisect",

@@ -199,7 +199,7 @@ def test_a_bug_of_ours_is_not_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_only_waiting_counts_against_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = MockClock(autojump_threshold=0)
     monkeypatch.setattr(trio, "run", partial(trio.run, clock=clock))
-    monkeypatch.setattr("journal.client.connect", lambda *_endpoints, **_options: nullcontext())
+    monkeypatch.setattr("synod.cli.common.connect", lambda *_endpoints, **_options: nullcontext())
     target = Target(("a:1",), None, 10, False)
 
     async def load_then_wait(seconds: float, _journal: object) -> str:

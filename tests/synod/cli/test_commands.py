@@ -290,7 +290,7 @@ def test_a_schedule_warns_of_a_script_that_its_runs_will_not_have(
 ):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "a.sh").touch()
-    monkeypatch.setattr("synod.cli.cron.call", lambda *_: {"name": "a", "next": ""})
+    monkeypatch.setattr("synod.cli.cron.call", lambda *_: {"name": "a", "next": "", "paused": False})
     done = synod("cron", "add", "@yearly", "--", *command.split())
     assert done.code == 0 and (f"empty directory, without {command.split()[-1]}" in done.err) is warns
 

@@ -42,7 +42,7 @@ def test_a_server_whose_api_is_down_is_passed_over(monkeypatch):
     servers = {node: Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
     monkeypatch.setattr(api_client, "with_journal", lambda *_: servers)
     with socket.create_server(("127.0.0.3", 0)) as listener:
-        monkeypatch.setattr("synod.machine.plan.API_PORT", port := listener.getsockname()[1])
+        monkeypatch.setattr("synod.cli.api_client.API_PORT", port := listener.getsockname()[1])
         assert api_client.servers_url(None) == f"https://127.0.0.3:{port}"
 
 
@@ -54,7 +54,7 @@ def test_a_new_key_does_not_overwrite_the_profile_of_another_cluster(monkeypatch
 
     servers = {node: Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
     monkeypatch.setattr(api_client, "with_journal", lambda *_: servers)
-    monkeypatch.setattr("synod.machine.plan.API_PORT", 1)
+    monkeypatch.setattr("synod.cli.api_client.API_PORT", 1)
     monkeypatch.setattr(user, "with_journal", lambda *_: SimpleNamespace(keys=[SimpleNamespace(id="OWN")]))
     assert url_given("https://proxy", key="OWN") == url_given("https://proxy", key="") == "https://proxy"
     assert url_given("https://127.0.0.3:1") == "https://127.0.0.3:1"

@@ -32,7 +32,7 @@ def test_a_token_never_replaces_an_identity_of_another_role(
         raise identity.NotJoined("far enough")
 
     made(tmp_path / "operator", Authority.new("prod"), "operator", "ann")
-    monkeypatch.setattr(identity, "join", join)
+    monkeypatch.setattr("synod.cli.joining.join_cluster", join)
     monkeypatch.setenv("SYNOD_IDENTITY", "operator")
     monkeypatch.chdir(tmp_path)
     words = command.split()

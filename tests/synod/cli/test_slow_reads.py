@@ -23,7 +23,7 @@ TARGET = Target(("a:1",), None, 10, False)
 def journal(monkeypatch):
     client = SimpleNamespace(counters=Counters())
     monkeypatch.setattr(trio, "run", partial(trio.run, clock=jumping_clock()))
-    monkeypatch.setattr("journal.client.connect", lambda *_, **__: nullcontext(client))
+    monkeypatch.setattr("synod.cli.common.connect", lambda *_, **__: nullcontext(client))
     return client
 
 

@@ -518,7 +518,7 @@ def test_reconnecting_ends_if_every_connection_fails(monkeypatch, fails_after_s)
         raise unavailable("gone")
 
     called, clock = [], itertools.count(0, fails_after_s)
-    monkeypatch.setattr("synod.cli.by_key.call_api", fails)
+    monkeypatch.setattr("synod.cli.client.call_api", fails)
     monkeypatch.setattr(
         "synod.cli.client.time", SimpleNamespace(monotonic=lambda: next(clock), sleep=lambda _s: None)
     )

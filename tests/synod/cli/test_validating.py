@@ -9,7 +9,7 @@ from synod.commands import service_edits
 
 READERS = {
     "synod.cli.sql.query": lambda: sql.sql.main(["select 1", "--endpoints", "127.0.0.1:1"]),
-    "journal.security.tokens.parse_token": lambda: joining.check_token("token", ""),
+    "synod.cli.joining.parse_token": lambda: joining.check_token("token", ""),
     "synod.cli.machine_setup.parse_machine_token": lambda: machine_setup.join_machine(
         text=None, roles=None, address=None, foreground=None, placement=None
     ),

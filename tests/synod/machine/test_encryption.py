@@ -29,8 +29,8 @@ NO_WG = "`wg` is missing: install wireguard-tools"
 
 @pytest.fixture(autouse=True)
 def with_tools(monkeypatch) -> None:
-    monkeypatch.setattr("agent.net.tunnel.why_unavailable", str)
-    monkeypatch.setattr("agent.net.port_guard.why_no_firewall", str)
+    monkeypatch.setattr("synod.machine.encryption.why_unavailable", str)
+    monkeypatch.setattr("synod.machine.encryption.why_no_firewall", str)
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def test_a_new_cluster_encrypts_or_names_the_option_that_accepts_plaintext(monke
         encryption.of_new_cluster(FIRST._replace(address="fd00::1"))
     with pytest.raises(MachineError, match="only a worker has the tunnel"):
         encryption.of_new_cluster(FIRST._replace(roles=(SERVER, EDGE)))
-    monkeypatch.setattr("agent.net.tunnel.why_unavailable", lambda: NO_WG)
+    monkeypatch.setattr("synod.machine.encryption.why_unavailable", lambda: NO_WG)
     with pytest.raises(MachineError, match=NO_WG) as refusal:
         encryption.of_new_cluster(FIRST)
     assert "--wireguard auto" in refusal.value.hint
@@ -71,7 +71,7 @@ def test_a_new_worker_follows_its_cluster_or_does_not_start(folder: MachineFolde
     assert encryption.follow_cluster(folder, JOINER).wireguard == folder.read().wireguard == "always"
     with pytest.raises(MachineError, match="only a worker has the tunnel"):
         encryption.follow_cluster(folder, JOINER._replace(roles=(EDGE,)))
-    monkeypatch.setattr("agent.net.tunnel.why_unavailable", lambda: NO_WG)
+    monkeypatch.setattr("synod.machine.encryption.why_unavailable", lambda: NO_WG)
     with pytest.raises(MachineError, match=NO_WG):
         encryption.follow_cluster(folder, JOINER)
     assert encryption.follow_cluster(folder, JOINER._replace(wireguard="auto")).wireguard == "auto"
@@ -117,7 +117,7 @@ def test_a_restore_that_could_not_encrypt_is_refused_before_it_begins(tmp_path: 
     for check in ("host.require_ports", "host.require_network_tools", "find_haproxy"):
         monkeypatch.setattr(f"synod.cli.machine_setup.{check}", Mock())
     monkeypatch.setattr("synod.machine.host.runtime", lambda: "docker")
-    monkeypatch.setattr("agent.net.tunnel.why_unavailable", lambda: NO_WG)
+    monkeypatch.setattr("synod.machine.encryption.why_unavailable", lambda: NO_WG)
     folder = MachineFolder()
     for roles, why in (((), NO_WG), ((EDGE,), "only a worker has the tunnel")):
         with pytest.raises(MachineError, match=why) as refusal:
