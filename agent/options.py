@@ -130,7 +130,6 @@ class AgentOptions(ProgramOptions):
 
     def access(self) -> Access | None:
         """Without ``identity`` it is ``folder/identity``, if that exists."""
-
         return find_access(find_identity(self.identity, self.folder), self.tls)
 
     def listeners(self) -> dict[str, str]:

@@ -16,9 +16,9 @@ Reading and writing:
 
 The rules of each subject:
 
+* ``alarms``: CloudWatch's and the built-in ones.
 * ``messages``: message queues. ``secrets``: secrets, parameters and tasks' access keys.
-* ``alarms``: CloudWatch's and the built-in ones. ``autoscaling``: scaling policies.
-* ``containers``: runtimes, images, confinement and sandboxes.
+* ``containers``: runtimes, images, confinement and sandboxes. ``autoscaling``: scaling policies.
 * ``access``: what each role may do, and the check that nodes run. ``storage``: where tasks' data is.
 * ``network``: service discovery, load balancers' targets and security groups.
 * ``fit``: which instances can take a task. ``status``: health, progress, and the list of problems.

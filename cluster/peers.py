@@ -39,7 +39,6 @@ class Peers:
     """Close it. ``access``: as whom to ask; None: plain, as nobody."""
 
     def __init__(self, timeout_s: float, access: Access | None, *, idle_max: int = 20) -> None:
-
         self._access = access
         context: ssl.SSLContext | bool = False
         if access is not None:
@@ -55,7 +54,6 @@ class Peers:
         self, peer: Peer, path: str, query: Mapping[str, str], body: bytes | None = None
     ) -> httpx.Response:
         """GET, or PUT a body. Raises ``AgentAway``."""
-
         send = partial(self._http.request, "GET" if body is None else "PUT", params=query, content=body)
         try:
             if self._access is None:
@@ -67,7 +65,6 @@ class Peers:
     async def _ask_by_tls(
         self, access: Access, peer: Peer, path: str, send: Callable[..., Awaitable[httpx.Response]]
     ) -> httpx.Response:
-
         address, expected = peer.address, {"sni_hostname": host_name_of(peer.role)}
         try:
             response = await send(f"https://{address}{path}", extensions=expected)
@@ -84,7 +81,6 @@ class Peers:
 
 def check_peer(certificate: Any, role: Role, name: str) -> None:
     """Raise ``AgentAway`` where a verified certificate is somebody else's."""
-
     found = identity_of(certificate)
     if found is None or (found.role, found.name) != (role, name):
         meant = f"the agent of container instance {name}" if role is Role.AGENT else f"{role} {name}"
@@ -125,7 +121,6 @@ async def listen_for_peers(listen: str, endpoints: Sequence[str]) -> tuple[list[
 
     ``listen``: ``host:port``; "": any port, where the journal's ``endpoints`` reach this machine.
     """
-
     listen = listen or endpoint_of(await trio.to_thread.run_sync(address_towards, endpoints), 0)
     host = host_port(listen)[0]
     if host in ("", "0.0.0.0", "::"):

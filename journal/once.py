@@ -54,7 +54,6 @@ def statuses(
     endpoints: Sequence[str], cluster: str | None, timeout_s: float, access: Access | None = None
 ) -> dict[str, NodeStatus | str]:
     """Return each endpoint's status or error message. ``access``: the TLS settings; None means plaintext."""
-
     metadata = cluster_metadata(cluster)
     answers: dict[str, NodeStatus | str] = {}
 
@@ -100,7 +99,6 @@ class Once:
         self, keys: Sequence[bytes], *, at: int | None = None, consistency: Consistency = LINEARIZABLE
     ) -> GetReply:
         """Return the records of ``keys``, all at one revision, like ``Journal.get_many``."""
-
         level = consistency if at is None else LINEARIZABLE
         request = pb.GetRequest(keys=keys, at=at, consistency=_LEVELS[level.level], at_least=level.revision)
         tries = _Attempts(self._endpoints, self._timeout_s)
@@ -118,7 +116,6 @@ class Once:
 
     def offer(self, offer: Offer) -> Verdict | JournalError:
         """Submit an offer; return its verdict or an error, like ``Journal.offer_many``."""
-
         client = self._new_client()
         tries = _Attempts(self._endpoints, self._timeout_s)
         may_be_applied, data, metadata = False, b"", self._metadata

@@ -92,7 +92,6 @@ class Counters:
 
     def verdicts(self, batches: Iterable[Iterable[Verdict]]) -> None:
         """Add the rejected and expired offers of one log entry to ``offers_rejected``."""
-
         for batch in batches:
             for verdict in batch:
                 if type(verdict) is not int:

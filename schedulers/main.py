@@ -99,5 +99,4 @@ def run(options: SchedulerOptions) -> int:
 
 
 def _metrics(runtime: Runtime) -> Iterable[Metric]:
-
     return metrics_of(runtime)

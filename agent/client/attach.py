@@ -35,7 +35,6 @@ async def run_at(
 
     Raises ``CannotRun`` or ``AgentAway``.
     """
-
     wanted = wanted_here(task, container, tuple(command), has_terminal=use_tty)
     return await sit_at(at_agent(credentials, instance.record.logs, instance.id), wanted)
 

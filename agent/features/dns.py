@@ -77,7 +77,6 @@ class Dns(Feature):
         return cls(context, listening, resolvers, predecessor)
 
     async def run(self) -> None:
-
         context, names = self.context, self.context.surroundings.names
         docker, routed = context.runtimes.docker, context.runtimes.routed_bridges
         gateways, blocks = docker.bridges.gateways if docker else tuple, routed.blocks if routed else tuple

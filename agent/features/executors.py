@@ -22,7 +22,6 @@ class Executors(Feature):
 
     @cached_property
     def _keeper(self) -> Runtime:
-
         context = self.context
         host = Host(
             agent=context.agent,

@@ -20,7 +20,6 @@ COLLECT_S = 600.0
 
 class BuiltImages(Feature):
     def __init__(self, context: Context, engine: DockerApi) -> None:
-
         super().__init__(context)
         store, agent, access = ImageStore(engine, context.folder.path), context.agent, context.access
         layers = Layers(store, context.feature(Store).keeper.bundles)

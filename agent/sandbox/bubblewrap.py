@@ -35,8 +35,6 @@ from agent.sandbox.limits import (
     write_verdict,
 )
 
-TYPE_CHECKING = False
-
 VARIABLE = "SANDBOXED_"
 OWN_PROCESSES = 2
 """Of bwrap, in the task's control group."""

@@ -18,8 +18,6 @@ if __name__ == "__main__":  # with -I -S, only the standard library is on the pa
 
 from agent.sandbox.limits import KILLED, READ_BYTES, SCRATCH, TICK_S, Meter, write_verdict
 
-TYPE_CHECKING = False
-
 CALL_S_MAX = 30.0
 RETRY_S = 0.5
 _HEADER_BYTES = 8

@@ -7,8 +7,6 @@ lazy from typing import Any
 
 from agent.supervision.reasons import OUT_OF_MEMORY
 
-TYPE_CHECKING = False  # importing ``typing`` would take a fifth of a guard's start
-
 VERDICT = "sandbox.json"
 """In the container's directory. Its fields replace those of the container's exit record."""
 KILLED = 137

@@ -79,7 +79,6 @@ class Relay:
 
     async def _to(self, address: str, request: Request) -> Reply | str:
         """Return the response, or why nothing was sent: only then is it safe to try another process."""
-
         try:
             reply = await self._exchange(address, request)
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.InvalidURL) as error:
@@ -92,7 +91,6 @@ class Relay:
 
     async def _exchange(self, address: str, request: Request) -> Reply:
         """The target and the headers, even Host, stay as they were signed."""
-
         target = f"{request.path}?{request.query_string}" if request.query_string else request.path
         headers = _end_to_end(request.headers) | {"forwarded": RELAYED}
         outgoing = httpx.Request(
@@ -116,7 +114,6 @@ class Relay:
 
     def _transport(self) -> httpx.AsyncHTTPTransport:
         """Return the connections of the current certificate. Calls on earlier ones get time to finish."""
-
         context = self._credentials.client_context()
         if self._pool is None or self._pool[0] is not context:
             if self._pool is not None:

@@ -59,7 +59,6 @@ async def run_watched(runtime: Runtime, watched: Monitoring) -> None:
     """Run, with failing keys in the process's heartbeats and metrics, once it is known what time it is."""
 
     def metrics() -> Iterable[Metric]:
-
         return metrics_of(runtime)
 
     watched.metrics.append(metrics)

@@ -10,7 +10,6 @@ _HOST = re.compile(r"(\*\.)?[a-z0-9_.-]{1,253}")
 
 def names_in(pem: bytes) -> set[str]:
     """Return the alternative and common names of the first certificate; none if there is no certificate."""
-
     names: list[str] = []
     with suppress(
         ValueError,

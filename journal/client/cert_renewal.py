@@ -103,7 +103,6 @@ class CertificateRenewer:
 
     def _poll(self, endpoints: list[str], is_due: bool) -> bool:
         """Poll a node for changes; return whether the certificate was renewed. Raises ``JournalError``."""
-
         self._rng.shuffle(endpoints)
         return refresh(self._thread_credentials, endpoints, is_due=is_due)
 

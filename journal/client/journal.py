@@ -422,7 +422,6 @@ class Journal:
     ) -> AsyncIterator[Replica]:
         """Maintain a local copy of the keys under ``prefixes`` and the individual ``keys`` (by default, of
         all keys). The copy is fully loaded when the block is entered; ``timeout_s`` limits that."""
-
         async with self.tail(None, prefixes, keys=keys, snapshot=True) as tail:
             replica = Replica(tail)
             with Background(self._nursery) as start_soon:
@@ -602,7 +601,6 @@ class Journal:
         return self._snapshot(timeout_s).parts()
 
     def _snapshot(self, timeout_s: Timeout) -> SnapshotReader:
-
         return SnapshotReader(self._router, self._timeout(timeout_s))
 
     @property

@@ -13,5 +13,4 @@ def run[T](async_main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     second thread, and each call passes from one to the other and back. Here trio is the guest of that loop
     (``trio.lowlevel.start_guest_run``). Ctrl-C cancels ``async_main`` and raises KeyboardInterrupt.
     """
-
     return run_guest(async_main, *arguments)

@@ -100,7 +100,6 @@ class Monitoring:
 
         ``door`` holds the listener's TLS settings. ``tls``, the process's mode, decides who gets the metrics.
         """
-
         pages = {"/metrics": page(self.collect), "/livez": self._livez, "/readyz": self._readyz}
         is_logged = False
         while True:
@@ -153,7 +152,6 @@ class Monitoring:
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics that all processes have, and then this one's own."""
-
         now = trio.current_time()
         yield gauge_table(
             "synod_program_info",

@@ -481,7 +481,6 @@ async def _open_monitoring(
     node: Node, listen: str, access: Access | None, log: FilteringBoundLogger, *, is_shared: bool
 ) -> Callable[[], Awaitable[None]]:
     """Open the HTTP monitoring listener; return the task that serves it. Raises ``ListenFailed``."""
-
     try:
         sockets = await listeners(listen)
     except (ValueError, OSError) as error:

@@ -44,7 +44,6 @@ def exit_status(pidfd: int) -> int | None:
 
 
 def _call(*arguments: int) -> int:
-
     result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, arguments))
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

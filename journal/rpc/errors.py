@@ -177,7 +177,6 @@ _BY_CODE = {row.code: row for row in TABLE}
 
 def status_of(error: JournalError) -> grpc.StatusCode:
     """Return the gRPC status of a call that fails with ``error``."""
-
     return grpc.StatusCode[_row_of(error).status.name]
 
 

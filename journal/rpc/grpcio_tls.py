@@ -55,7 +55,6 @@ def server_credentials(current_files: Callable[[], PemFiles]) -> grpc.ServerCred
 
 def read_certificate(pem: bytes, address: str) -> tuple[Caller, float]:
     """Return the owner of a certificate that grpcio has verified, and the Unix time at which it expires."""
-
     certificate = x509.load_pem_x509_certificate(pem)
     names = [
         ("URI", uri)

@@ -28,5 +28,4 @@ class PoolController(Controller):
         return [(changed.cluster,)] if pool_names(context.state, changed.cluster) else []
 
     def reconcile(self, context: Context, key: Key) -> Result:
-
         return decide(context.state, key[0], context.now, context.rng, context.history)

@@ -32,7 +32,6 @@ def alive_instances(
 def in_thread[T](function: Callable[[], Awaitable[T]]) -> T:
     """Run trio in a thread of its own, so that this may be called from anywhere: a script, a
     notebook, or (blocking it) a trio task."""
-
     result: list[outcome.Outcome[T]] = []
     thread = threading.Thread(
         target=lambda: result.append(outcome.capture(trio.run, function)), name="synod-probe"

@@ -296,7 +296,6 @@ def agent(
 
 def _default_runtime(given: dict[str, Any]) -> str:
     """Return ``--runtime`` for an agent that was given none. Once it has had Docker, it waits for that."""
-
     try:
         known = read_identity(given["folder"])
     except FolderError:  # the agent reports it

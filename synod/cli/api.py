@@ -140,13 +140,11 @@ def api(target: Target, **given: Any) -> int:
     It serves ECS and related services to boto3, aws-cli and other AWS clients. It is stateless: run any
     number, and stop any at any time.
     """
-
     return run(api_options(target, **given))
 
 
 def api_options(target: Target, join_token: str | None, **given: Any) -> ApiOptions:
     """Return the options of an API process, once it has joined. ``given`` includes those of its settings."""
-
     settings = ApiSettings(**{it.name: given.pop(it.name) for it in fields(ApiSettings) if it.name in given})
     with validating():
         settings.validate()

@@ -126,7 +126,6 @@ def servers_url(target: Target, preferred: str | None = None) -> str | None:
 
 def default_url(folder: Path, identity: Path | None, timeout_s: float) -> str | None:
     """Return the URL of the local cluster's API or this machine's; without either, go by SYNOD_ENDPOINTS."""
-
     named = os.environ.get("SYNOD_ENDPOINTS", "")
     try:
         url = local_url(folder)
@@ -164,7 +163,6 @@ def api_target(
     The key is the profile's, else the environment's. Without one of Synod's, the API goes by the identity's
     certificate.
     """
-
     settings = settings_of(profile)
     if not (url or settings.get("endpoint_url") or identity) and (here := machine_here(folder)):
         identity = machine_identity(here)
@@ -190,7 +188,6 @@ def api_client(service: str, target: KeyTarget) -> Iterator[Any]:
 
     botocore is never left to look for keys: it would ask addresses that only AWS has.
     """
-
     url, settings, trusted = target.url, target.settings, target.settings.get("ca_bundle")
     options: dict[str, Any] = {"connect_timeout": target.timeout_s, "read_timeout": target.timeout_s}
     if urlsplit(url).hostname in LOOPBACK:

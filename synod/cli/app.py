@@ -130,7 +130,6 @@ class Sections(click.Group):
                 formatter.write_dl(rows)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-
         super().format_epilog(ctx, formatter)
         package = Path(__file__).parents[1]
         manual = package / "docs" if is_dir(package / "docs") else package.parent / "docs"  # a checkout's
@@ -140,7 +139,6 @@ class Sections(click.Group):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Complete a command's name without importing the commands."""
-
         rows = (row for section in SECTIONS.values() for row in section.items())
         items = [CompletionItem(name, help=about) for name, (_, about) in rows if name.startswith(incomplete)]
         return items + click.Command.shell_complete(self, ctx, incomplete) if incomplete[:1] == "-" else items

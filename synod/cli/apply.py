@@ -147,7 +147,6 @@ def apply(
         return compose.runs_as_processes(find_api(), cluster, model)
 
     def build(model: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
-
         return with_built_images(model, find_api(), cluster, dry_run=dry_run)
 
     with validating(hint=UNCHANGED):

@@ -41,7 +41,6 @@ def blox(target: Target, state_listen: str, scheduler_listen: str, **given: Any)
     It needs an identity of the role api, and authenticates callers as `synod api` does. It is stateless,
     and `synod scheduler` places the tasks: run any number, and stop any at any time.
     """
-
     with validating():
         ApiSettings(listen=state_listen).validate()
     options = api_options(target, listen=scheduler_listen, state_listen=state_listen, **given)

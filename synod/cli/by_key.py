@@ -151,7 +151,6 @@ def _upgrade_hint(url: str) -> str:
 
 async def run_command(api: KeyTarget, cluster: str, wanted: Wanted) -> int:
     """Run a command with this process's input and output; return its exit code."""
-
     query = {"cluster": cluster, "id": wanted.task, "container": wanted.container or None}
     path, headers = _signed(api, "POST", EXEC_PATH, query, wanted.pack())
 
@@ -171,7 +170,6 @@ async def run_command(api: KeyTarget, cluster: str, wanted: Wanted) -> int:
 
 async def _connect(api: KeyTarget) -> trio.abc.Stream:
     """Open a connection that is to be upgraded."""
-
     url, trust = urlsplit(api.url), _trust(api)
     try:
         with trio.fail_after(api.timeout_s):
@@ -190,7 +188,6 @@ def image_keepers(api: KeyTarget, cluster: str, family: str) -> list[Keeper]:
 
     Raises ``ImageError`` if the API refuses.
     """
-
     query, text = {"cluster": cluster, "family": family}, ""
     with _request(api, "GET", IMAGE_PATH, query, b"", api.timeout_s + GRACE_S) as reply:
         text = reply.read().decode("utf-8", "replace")
@@ -208,7 +205,6 @@ def image_keepers(api: KeyTarget, cluster: str, family: str) -> list[Keeper]:
 
 def store_of(api: KeyTarget, cluster: str, instance: str) -> Remote:
     """Return an agent's store, as reached through the API."""
-
     return Remote(
         instance, partial(_connect, api), partial(_signed, api, "POST", FILES_PATH, {"cluster": cluster})
     )
@@ -216,7 +212,6 @@ def store_of(api: KeyTarget, cluster: str, instance: str) -> Remote:
 
 def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) -> None:
     """Print the lines of the task or service ``name``."""
-
     query = {
         "cluster": cluster,
         "id" if selection.is_one_task else "service": name,

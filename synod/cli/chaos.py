@@ -43,7 +43,6 @@ def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
     Starts a temporary cluster, sets SYNOD_ENDPOINTS, and kills, pauses and partitions nodes until COMMAND
     exits. Fails if COMMAND fails or the nodes' histories differ, and then leaves an HTML report.
     """
-
     if shutil.which(command[0]) is None:
         raise misuse(f"COMMAND: {command[0]} is not an executable program")
     folder = Path(tempfile.mkdtemp(prefix="synod-chaos-"))
@@ -82,7 +81,6 @@ def chaos(nodes: int, seed: int | None, command: tuple[str, ...]) -> None:
 
 def _run(command: tuple[str, ...], endpoints: list[str]) -> int:
     """Return the exit code. Options for another cluster, such as SYNOD_CLUSTER, must not reach it."""
-
     environment = {name: value for name, value in os.environ.items() if name != "SYNOD_CLUSTER"}
     try:
         return reaper.run(command, environment | {"SYNOD_ENDPOINTS": ",".join(endpoints)})

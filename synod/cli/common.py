@@ -84,7 +84,6 @@ def machine_here(folder: Path) -> MachineFolder | None:
 
 def machine_identity(here: MachineFolder) -> Path:
     """Return the identity of a command that was given none. Raises if this user cannot read it."""
-
     machine = here.read()
     if os.geteuid() and not os.access(here.speaker(machine), os.R_OK):
         hint = "Run it with sudo, or get an identity or an access key of your own: docs/guides/deploy.md."
@@ -167,7 +166,6 @@ def _refuse_access_key(folder: Path) -> None:
 
 def _keep_identity(target: Target) -> None:
     """Have a new certificate listed, and renew one past half its life: a person has no process that would."""
-
     if target.identity is None or target.tls == "off":
         return
 
@@ -191,7 +189,6 @@ def _keep_identity(target: Target) -> None:
 
 def once(target: Target) -> Once:
     """Return a client for a single question or offer: it is there at once."""
-
     return Once(
         target.endpoints,
         cluster=target.cluster,
@@ -207,7 +204,6 @@ def print_from[T](target: Target, use: Callable[[Journal], Awaitable[T]]) -> T:
     Each call that it makes has the target's timeout; all of it may take as long as there is something to
     print.
     """
-
     return with_journal(target, lambda journal: while_read(lambda: use(journal)), forever=True)
 
 
@@ -217,7 +213,6 @@ def with_journal[T](target: Target, use: Callable[[Journal], Awaitable[T]], *, f
     Each call that it makes has the target's timeout, and all of it a little more than that, unless
     it may go on ``forever``; time spent ``loading`` is not counted. What prints much is for ``print_from``.
     """
-
     journal: Journal | None = None
 
     async def expire(scope: trio.CancelScope) -> None:
@@ -254,7 +249,6 @@ async def wait_idle(seconds: float, transfer_s: Callable[[], float] = float) -> 
     A timeout is for the cluster, not for a slow machine. However long the loop is blocked, it costs one tick.
     Nor is it for a thin link: the sleep grows as ``transfer_s`` does.
     """
-
     while seconds > 0:
         before_s = transfer_s()
         await trio.sleep(min(seconds, TICK_S))
@@ -275,7 +269,6 @@ def loading() -> Iterator[None]:
 @contextlib.asynccontextmanager
 async def open_feed(journal: Journal, target: Target) -> AsyncIterator[ClusterFeed]:
     """Open the cluster's state. The target's timeout applies to each page, without its transfer."""
-
     async with journal.tail(None, PREFIXES, snapshot=True) as tail:
         feed = ClusterFeed(tail, lazy=True)
         left_s = target.timeout_s
@@ -324,7 +317,6 @@ def read_text(file: str, bytes_max: int = -1) -> str:
 
 
 def load_local(folder: Path) -> LocalCluster:
-
     return LocalCluster.load(folder)
 
 

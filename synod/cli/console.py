@@ -43,7 +43,6 @@ def console(folder: Path, url: str | None, profile: str | None, prints: bool) ->
 
     It signs in with the access key of the profile or the environment.
     """
-
     settings = settings_of(profile)
     address = f"{check_url(url or settings.get('endpoint_url') or _local(folder)).rstrip('/')}/console/"
     key, secret = settings.get("aws_access_key_id", ""), settings.get("aws_secret_access_key", "")

@@ -35,7 +35,6 @@ label_option = option(
 
 
 def parse_consistency(text: str) -> Consistency:
-
     if text == "linearizable":
         return LINEARIZABLE
     if text == "local":
@@ -79,7 +78,6 @@ def put(
 
     VALUE "-" is standard input. Prints the revision.
     """
-
     data = sys.stdin.buffer.read() if value == b"-" else value
     _offer_one(target, Put(key, _map(data) if as_map else data, lease), expect, label)
 
@@ -100,7 +98,6 @@ def delete(target: Target, key: bytes, prefix: bool, force: bool, expect: int | 
     Prints the revision, and with --prefix how many keys were deleted. Deleting a missing key is not an error.
     Exit code 2, without --force, if KEY or the prefix overlaps Synod's own records.
     """
-
     if prefix and expect is not None:
         raise click.UsageError("--expect applies to one key: it cannot be combined with --prefix.")
     start, end = prefix_range(key) if prefix else (key, key + b"\0")
@@ -188,7 +185,6 @@ def scan(
     consistency: Consistency,
 ) -> None:
     """List keys and values in order, at one revision."""
-
     if prefix and (start is not None or end is not None):
         raise click.UsageError("Give PREFIX, or --start and --end, not both.")
     bounds = prefix_range(key_bytes(prefix)) if prefix else (key_bytes(start or ""), key_bytes(end or ""))
@@ -226,7 +222,6 @@ def submit(target: Target, offer: Offer) -> int:
 
 
 def _offer_one(target: Target, mutation: Mutation, expect: int | None, label: str) -> None:
-
     key = getattr(mutation, "key", b"")
     conditions = () if expect is None else ((key, expect),)
     revision = submit(target, Offer((mutation,), expect=conditions, label=label))

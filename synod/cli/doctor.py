@@ -49,7 +49,6 @@ def doctor(
     If a cluster runs here, it also asks its programs whether they are ready, and runs small trial tasks: they
     must start, resolve names and be reachable. Exit code 1 if there is a problem; a warning alone gives 0.
     """
-
     given = folder
     if here := machine_here(folder):
         machine = here.read()
@@ -74,7 +73,6 @@ def doctor(
 
 def _ports(folder: Path) -> tuple[set[int], set[int] | None]:
     """Return the ports that `synod up` needs, and those of them that its cluster holds, if there is one."""
-
     try:
         cluster = LocalCluster.load(folder)
     except NoCluster:

@@ -45,7 +45,6 @@ def _merged(context: click.Context, _option: click.Parameter, given: Sequence[st
 
 
 def _read(file: str, into: dict[str, str]) -> None:
-
     data, source = read_input(file, FILE_BYTES_MAX + 1)
     try:
         Interpolation().read_env_file(text_of(data, source), source, os.environ, into, raw=True)

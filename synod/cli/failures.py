@@ -59,7 +59,6 @@ def unavailable(message: str, hint: str = SEE_STATUS) -> CommandFailed:
 
 def api_failure(code: str, message: str, status: int) -> CommandFailed:
     """Return an error of the API as a command's."""
-
     if code in REFUSALS:
         hint = (
             "This was for the cluster `default`. Name your team's with --cluster-name, or get a share of it."

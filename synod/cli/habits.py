@@ -77,7 +77,6 @@ def hint_for(error: click.UsageError) -> str:
 
 def _for_sbatch(option: str) -> str:
     """Return what replaces an option of sbatch on the command line; empty for any other option."""
-
     if not (replacement := replacement_of(option)):
         return ""
     if option.startswith("--"):

@@ -63,7 +63,6 @@ def with_session[T](
 
 
 async def _empty_of_logs(call: Call[Any], view: InstanceView) -> StillEmpty | None:
-
     return await empty_of_logs(call, view)
 
 
@@ -115,7 +114,6 @@ class _Local(Session):
         return self._feed or self._excerpt or await self.feed()
 
     async def context(self) -> Call[Any]:
-
         if self._call is None:
             settings, live = ApiSettings(local_reads=True), LiveState(self.journal, await self.feed())
             self.nursery.start_soon(live.run)
@@ -127,7 +125,6 @@ class _Local(Session):
         return self._call
 
     async def invoke(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
-
         app = App((await self.context()).api, [import_module(f"synod.api.{service}").SERVICE])
         return await app.invoke(Request(), ROOT, service, operation, params)
 
@@ -135,7 +132,6 @@ class _Local(Session):
         return self.target.access()
 
     def log_reader(self) -> LogReader:
-
         return log_reader(self.journal, self.target.access())
 
     async def send(self, part: Json) -> None:

@@ -177,7 +177,6 @@ async def _set_status(session: Session, cluster: str, ids: Sequence[str], status
 
 async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> None:
     """Wait until the instances are empty. Raises ``CommandFailed`` if only pinned tasks are left."""
-
     state = await wait_showing(
         session,
         lambda now: all(is_drained(now, cluster, each) for each in ids),
@@ -190,7 +189,6 @@ async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> 
 
 
 def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator[str]:
-
     for each in ids:
         tasks = [task for task in state.tasks(cluster, instance=each) if not task.stopped]
         yield f"instance {each[:SHOWN_INSTANCE]}: {tasks_progress(state, tasks) or 'no tasks'}"
@@ -205,7 +203,6 @@ def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator
 
 
 def _stuck(state: ClusterState, cluster: str, instance: str) -> Iterator[str]:
-
     for name in sorted(
         {task.task.service for task in state.live_tasks(cluster, instance) if task.task.service}
     ):

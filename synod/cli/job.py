@@ -188,7 +188,6 @@ def job_logs(
     A line begins with STEP[INDEX]#ATTEMPT, unless one attempt of one task is selected. Exit code 1 if lines
     were dropped or have expired, 3 if an agent does not answer.
     """
-
     tasks, troubled, has_gaps = 0, set[str](), False
 
     def on_part(part: Json) -> None:
@@ -248,7 +247,6 @@ def fetch_outputs(
     DIR/STEP.failed-ATTEMPT. Exit code 1 if there is none, one is lost or a task has not succeeded; 3 if an
     agent does not answer. Run it again to get what is missing.
     """
-
     given = {"cluster": cluster_name, "job": name, "step": step, **repeated(index=index)}
     outputs: dict[str, int] = {}
     failed: dict[str, int] = {}

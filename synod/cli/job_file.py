@@ -26,7 +26,6 @@ CODE_BYTES_MAX = 1 << 20
 
 def load_job(file: str, *, is_quiet: bool = False, **given: Any) -> Submission:
     """Return the job in a file ("-": standard input), or raise a usage error with its line."""
-
     data, source = read_input(file, FILE_BYTES_MAX + 1)
     with validating():
         return read_job(
@@ -50,7 +49,6 @@ def submission_params(
 
     ``given``: the fields of ``synod.jobs.file.Given``. Changes that are None do not count.
     """
-
     load, changes = (
         partial(load_job, file, **given or {}),
         {key: it for key, it in changes.items() if it is not None},

@@ -83,7 +83,6 @@ def _role_in(folder: Path) -> str | None:
 
 def check_token(token: str, role: str) -> JoinToken:
     """Return a token for a process of ``role`` (empty: any). Raises ``CommandFailed``."""
-
     with validating("--join-token", only=TokenInvalid):
         parsed = parse_token(token)
     if role and parsed.role != role:
@@ -99,7 +98,6 @@ def join(
     ``role``: of the process; empty: any. ``name``: what it is called already. ``cluster``: a node's. Raises
     ``NotJoined``, and what a node refuses it with.
     """
-
     if folder is None:
         raise misuse(NEEDS_IDENTITY)
     parsed = check_token(token, role)
@@ -139,7 +137,6 @@ def join(
 
 def _is_signed_on_disk(folder: Path, cluster: str) -> bool:
     """Whether a folder holds a node's identity and keys of this cluster, and not by a token."""
-
     try:
         is_ours = Credentials(folder).identity.cluster == cluster
     except CredentialsUnusable:

@@ -186,7 +186,6 @@ def remove(target: Target, name: str, force: bool) -> None:
 
 
 def _remove(target: Target, known: leaving.Known, force: bool) -> None:
-
     check = partial(leaving.check_removable, known=known)
     with_journal(target, check, forever=True)
     if known.instance is not None and known.instance.status != "INACTIVE":

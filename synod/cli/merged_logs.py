@@ -33,7 +33,6 @@ def log_reader(journal: Journal, access: Access | None) -> FallbackReader:
     names: set[str] | None = None
 
     async def teams() -> set[str]:
-
         nonlocal names
         if names is None:
             try:

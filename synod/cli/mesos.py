@@ -35,7 +35,6 @@ def mesos(target: Target, cluster_name: str, **given: Any) -> int:
     It needs an identity of the role api. It is stateless, and `synod scheduler` makes the resource offers:
     run any number, and stop any at any time.
     """
-
     with validating():
         check_name(cluster_name, "cluster")
     options = api_options(target, body_bytes_max=BODY_BYTES_MAX, requests_inflight_max=REQUESTS_MAX, **given)

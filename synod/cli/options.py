@@ -144,7 +144,6 @@ class LeaseId(click.ParamType[int]):
         self._may_be_zero = may_be_zero
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-
         try:
             lease = parse_lease(value)
         except ValueError as error:
@@ -251,7 +250,6 @@ def parse_members(text: str) -> dict[int, str]:
 
 def parse_since(text: str) -> int:
     """Return the time of ``10m`` (ago) or ``2026-01-31T12:00``, in milliseconds since the epoch."""
-
     try:
         seconds = datetime.datetime.fromisoformat(text).timestamp()
     except ValueError, OverflowError, OSError:
@@ -332,7 +330,6 @@ def endpoints_option(note: str = "", *, required: bool = False) -> Decorator:
 
 
 def _roles(text: str) -> tuple[str, ...]:
-
     given = [word.strip().lower() for word in text.split(",")] if text else []
     if unknown := [word for word in given if word not in ROLES]:
         raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(ROLES)}")

@@ -80,7 +80,6 @@ class Listing[T]:
     @contextlib.contextmanager
     def open(self, as_json: bool, fields: Mapping[str, Any]) -> Iterator[Callable[[Iterable[T]], None]]:
         """Yield a function that prints further items. ``fields``: as for ``json_list``."""
-
         if as_json:
             with json_list(fields, self.name) as add:
                 yield lambda items: add(map(self.to_json, items))
@@ -114,7 +113,6 @@ def emit_value(value: bytes) -> None:
 
 def table(columns: Sequence[str], rows: Iterable[Row], *, right: Sequence[str] = ()) -> None:
     """Print a table; the columns named in ``right`` are aligned to the right."""
-
     printed = Table(columns, right=right)
     printed.add(rows)
     printed.end()

@@ -21,7 +21,6 @@ def settings_of(profile: str | None) -> dict[str, str]:
 
 
 def _read_profile(name: str) -> dict[str, str]:
-
     try:
         return dict(Session(profile=name).get_scoped_config())
     except BotoCoreError as error:

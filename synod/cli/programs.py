@@ -232,7 +232,6 @@ def check_start(
 
 def _record_move(node: int, folder: Path, cluster: str, members: Mapping[int, str]) -> int:
     """Record the members' new addresses in a stopped node's directory."""
-
     if not members:
         raise misuse("--moved needs --members with every member's new address")
     now = {NodeId(number): endpoint for number, endpoint in members.items()}
@@ -281,7 +280,6 @@ def scheduler(cluster: str | None, join_token: str | None, **given: Any) -> int:
 
     All its state is in the journal, so it can be killed at any time.
     """
-
     if join_token:
         join_cluster(join_token, "scheduler", given["identity"], given["endpoints"])
     return run_scheduler(SchedulerOptions(journal=cluster, is_open=is_open_by_name(), **given))

@@ -92,7 +92,6 @@ def rollback(
     They get the images and files that they ran then. Data is not rolled back. A second rollback goes further
     back. Without NAME: the project of this folder's Compose file.
     """
-
     params, report = {"cluster": cluster_name, "name": _named(name)}, Report(dry_run, target.as_json)
     asked = {**params, "dry_run": dry_run} | ({} if to is None else {"to": to})
     result = call(target, "synod", "RollBackProject", asked, waits=not dry_run)

@@ -62,7 +62,6 @@ pool_options = options(
 
 def pool_attributes(pool: str, machine: str) -> dict[str, str]:
     """Return the attributes that ``pool_options`` stand for."""
-
     if machine and not pool:
         raise misuse("--machine needs --pool")
     return {name: value for name, value in ((POOL_ATTRIBUTE, pool), (MACHINE_ATTRIBUTE, machine)) if value}

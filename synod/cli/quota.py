@@ -47,7 +47,6 @@ def _amounts(_context: click.Context, _option: click.Parameter, given: Iterable[
 
 def _with_unit(name: str, value: str) -> str:
     """Return the number of ``2G`` or ``2 vCPU``, as in a job file."""
-
     try:
         return str((cpu if name == "cpu" else mib)(value, name))
     except Unfit as unfit:

@@ -34,7 +34,6 @@ def rotate_key(target: Target, status: bool) -> int:
     That includes parameters, access keys, roles and webhooks. Values do not change, and nothing restarts.
     Every node must be up. If it is interrupted, everything can still be decrypted: run it again.
     """
-
     access = Access(credentials_of(target), Tls.REQUIRE)  # a key never travels in plaintext
     if status:
         return with_journal(target, lambda journal: _status(journal, access, target.as_json), forever=True)
@@ -65,7 +64,6 @@ def rotate_key(target: Target, status: bool) -> int:
 
 
 async def _status(journal: Journal, access: Access, as_json: bool) -> int:
-
     nodes, values = await node_keys(journal, access, KeysRequest()), await values_by_key(journal)
     in_use = values.keys() | {each.ids[-1] for each in nodes if each.ids}
     is_done = len(in_use) == 1 and not any(each.error for each in nodes)

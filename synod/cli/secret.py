@@ -93,7 +93,6 @@ def login(target: AnyTarget, registry: str, username: str, cluster_name: str) ->
     The password comes from a prompt, or from standard input. Prints the secret that has them.
     The registry is not asked: a wrong password fails the next pull.
     """
-
     host = re.sub("^https?://|/.*", "", registry)
     if not re.fullmatch(r"(localhost|[\w-]+(?=:)|[\w-]+(\.[\w-]+)+)(:[0-9]+)?", host, re.ASCII):
         raise click.UsageError(

@@ -209,7 +209,6 @@ updating = options(
 
 
 def https_port() -> int:
-
     return HTTPS_PORT
 
 

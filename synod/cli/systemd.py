@@ -108,7 +108,6 @@ def _shutdown_note(folder: str) -> str:
 
 def _checked(program: str, options: Sequence[str], user: str | None) -> tuple[dict[str, Any], str]:
     """Return a program's options by their flags, and its user."""
-
     command = app.commands[program]
     context = command.make_context(f"synod systemd {program}", list(options))
     given = dict(_given(command, context, options))

@@ -31,7 +31,6 @@ _STYLES = {
 
 
 def _window_columns() -> int:
-
     return shutil.get_terminal_size().columns
 
 

@@ -293,7 +293,6 @@ def dated(reason: str, since: float | None) -> str:
 
 def away(is_away: bool, since: float | None) -> str:
     """Say since when an agent is away, "" where it is not."""
-
     return dated(AGENT_AWAY, since) if is_away else ""
 
 

@@ -118,7 +118,6 @@ def _read_policy(path: Path) -> Attached:
 
 
 def _mistake_in(policy: Attached) -> str:
-
     return mistake_in(policy.boundary or policy.document)
 
 

@@ -36,7 +36,6 @@ def from_json(value: Any, where: str) -> bytes:
 
 def pack_map(fields: dict[str, Any], where: str) -> bytes:
     """Return a map as msgpack. Raises ValueError where a number has more than 64 bits."""
-
     try:
         return bytes(msgpack.packb(fields))
     except (OverflowError, ValueError, UnicodeEncodeError) as error:
@@ -57,7 +56,6 @@ def to_json(data: bytes) -> Any:
 
 def unpack_map(data: bytes) -> dict[str, Any] | None:
     """Return the fields of a msgpack map that JSON can say too; None for all other bytes."""
-
     try:
         fields = msgpack.unpackb(data)
         if isinstance(fields, dict) and msgpack.packb(fields) == data:

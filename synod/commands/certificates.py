@@ -55,7 +55,6 @@ async def configure_acme(
 
 
 def _check_root(pem: str) -> None:
-
     try:
         x509.load_pem_x509_certificates(pem.encode())
     except ValueError:

@@ -73,7 +73,6 @@ async def submit_job(
     (see ``journal.model.heartbeats``).
     With ``dry_run``, check it likewise, write nothing, and return its ``steps``.
     """
-
     if wait:
         await session.permissions.require_own_work(SEE, cluster)
     if submission.singleton or any(other.awaits for other in submission.after_jobs):

@@ -90,7 +90,6 @@ async def apply_compose(
     session: Session, *, cluster: str, text: str, name: str = "", team: str = "", dry_run: bool = False
 ) -> Json:
     """Apply a pasted Compose file, without variables or other files. Returns as ``apply_project``."""
-
     await session.permissions.require_own_work("ecs:ListServices", cluster)
     files = [File("the file", text.encode(errors="replace"))]
     if len(files[0].data) > PASTED_BYTES_MAX:

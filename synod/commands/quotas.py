@@ -134,7 +134,6 @@ def check_room_for_share(state: ClusterState, cluster: str) -> None:
 
 async def check_no_follower(session: Session, state: ClusterState, cluster: str, team: str) -> None:
     """Refuse a team's first share while a schedule or rule would run the team's next revision unconfined."""
-
     if team == cluster or team in state.shares(cluster):
         return
     for it in await followers(session.journal, state):
@@ -201,7 +200,6 @@ def _warnings(state: ClusterState, cluster: str, team: str) -> Iterator[str]:
 
 async def _count_rules(session: Session, cluster: str, team: str) -> int:
     """Count the rules that start work in a cluster at a team's expense."""
-
     return sum(
         any(
             cluster_of_target(target["Arn"], rule.payers[name]) == cluster

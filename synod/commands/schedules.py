@@ -156,7 +156,6 @@ async def put_job_schedule(
 
     The team is never kept: it is a part of the job, whose files have been sent in that team's name.
     """
-
     given = {"timezone": timezone, "overlap": overlap, "deadline": deadline}
     stored = await _stored_options(session, cluster, name)
     options = with_kept(given, stored, defaulted)

@@ -41,7 +41,6 @@ async def list_services(session: Session, *, cluster: str, include_inactive: boo
 
 
 async def describe_service(session: Session, *, cluster: str, name: str) -> Json:
-
     await session.narrow(cluster, Excerpt.add_live)
     view = await permitted_service(session, cluster, name, "DescribeServices")
     state = (await session.shown()).state
@@ -61,7 +60,6 @@ async def describe_service(session: Session, *, cluster: str, name: str) -> Json
 
 def scaling_shown(state: ClusterState, cluster: str, name: str) -> Json | None:
     """Return how a service scales, and its latest activities; None if it does not."""
-
     if (of := scaled(state, cluster, name)) is None:
         return None
 
@@ -93,7 +91,6 @@ async def roll_back_service(
     quiet: bool = False,
 ) -> Json:
     """Deploy an earlier task definition with the image digests that it ran with. Returns as ``outcome``."""
-
     view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
     present = view.service.task_definition
     if to is None:

@@ -204,13 +204,11 @@ class Session(ABC):
 
     async def no_scheduler(self) -> str:
         """Return that warning; empty if a scheduler is running."""
-
         problem = of_scheduler(await self.statuses_until("scheduler"))
         return problem.message if problem.text else ""
 
     async def require_new_schedulers(self, feature: str) -> None:
         """Raise ``Rejected`` if a scheduler runs that would ignore a feature that is new in this release."""
-
         if older := older_schedulers(await self.statuses_until("scheduler")):
             raise Rejected(
                 f"scheduler {older[0]} is of an earlier release, and would ignore {feature}",

@@ -90,7 +90,6 @@ async def run_command(
     Sends the placements batch by batch, and equal failures once, with their ``count``.
     With ``wait``, it then sends the tasks in pages, once they have stopped.
     """
-
     if (interactive or terminal) and (not image or count > 1 or queue or wait or sandbox is not None):
         raise Misused(
             "-i and -t need --image, and exclude --count, --wait, --wait-for-capacity and --sandbox"
@@ -209,7 +208,6 @@ async def _in_batches(
     session: Session, cluster: str, place: Callable[..., Awaitable[RunResult]], count: int, batch: int
 ) -> list[str]:
     """Place ``count`` tasks; return the ids of those that were placed. After a failure no more are tried."""
-
     placed: list[str] = []
     conflicts, by_pool = 0, Counter[str]()
     while count:
@@ -236,7 +234,6 @@ async def _in_batches(
 
 def _check_placement(strategy: Sized, constraints: Sized, attributes: Sized, gang: int) -> None:
     """Apply RunTask's limits: each of these is evaluated for every instance."""
-
     if gang > GANG_TASKS_MAX:
         raise Misused(f"--gang takes a --count of at most {GANG_TASKS_MAX} with an access key")
     if len(strategy) > STRATEGIES_MAX:
@@ -253,7 +250,6 @@ async def permitted_family(
 
     The default is ``run-PROGRAM``; for a team, which owns only what is named after it, ``TEAM-run-PROGRAM``.
     """
-
     permissions, register = session.permissions, "ecs:RegisterTaskDefinition"
     if not command:
         raise Misused("the command is empty")
@@ -282,7 +278,6 @@ def placement_of(
     strategies: Sequence[str], constraints: Sequence[str]
 ) -> tuple[tuple[PlacementStrategy, ...], tuple[PlacementConstraint, ...]]:
     """Parse ``--strategy`` and ``--constraint``. Raises ``StrategyInvalid``."""
-
     return tuple(map(strategy_of, strategies)), tuple(
         PlacementConstraint(type=ConstraintType.DISTINCT_INSTANCE)
         if text == "distinctInstance"

@@ -307,7 +307,6 @@ def _volumes(value: Any, where: str, directory: str) -> list[tuple[Json, Json]]:
 
 
 def _members() -> Json:
-
     return dict(model.load("ecs").operations["RegisterTaskDefinition"].input.members)
 
 

@@ -215,7 +215,6 @@ def _pools(value: Any, where: str) -> list[Mapping[str, Any]]:
 
 
 def _strategy(value: Any, where: str) -> list[Mapping[str, str]]:
-
     strategies: list[Mapping[str, str]] = []
     for place, item in several(value, where):
         try:

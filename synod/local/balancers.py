@@ -10,7 +10,6 @@ lazy from balancer.haproxy import Haproxy, HaproxyError, find_haproxy
 
 def balancer_plan(folder: Path, number: int = 1) -> tuple[str, list[str]]:
     """Return its name and options for ``set_extra``. Raises ``LocalClusterError`` without HAProxy."""
-
     try:
         find_haproxy()
     except HaproxyError as error:

@@ -309,7 +309,6 @@ class LocalCluster(ClusterPlan):
 
         Raises ``LocalClusterError``, and what ``Journal.change_members`` raises.
         """
-
         if not any(plan.todo for plan in self.plans()) and len(self.nodes) >= nodes:
             return []
         tell = on_wait or (lambda _text: None)
@@ -363,7 +362,6 @@ class LocalCluster(ClusterPlan):
 
     def kill_all(self) -> None:
         """SIGKILL everything at once, as a loss of power would; the plan stays."""
-
         with self._file.changing() as state:
             stop_all(list(self._alive(state).values()), self._children, patience_s=0, force=True)
             stop_proxies(self.folder, state.extras)
@@ -387,7 +385,6 @@ class LocalCluster(ClusterPlan):
         data stay: ``start`` brings the same cluster back. ``only`` names the processes to stop;
         ``tasks=False`` leaves tasks running, and the next agent on the folder takes them back.
         """
-
         killed: list[str] = []
         with self._file.changing() as state:
             alive = self._alive(state)
@@ -513,15 +510,12 @@ class LocalCluster(ClusterPlan):
         return {name: ref for name, ref in state.running.items() if ref.alive}
 
     def _spawn_node(self, state: State, plan: NodePlan) -> ProcessRef:
-
         return self._spawn(state, plan.name, node_words(state, plan, self.node_folder(plan.node)))
 
     def _spawn_agent(self, state: State, plan: AgentPlan) -> ProcessRef:
-
         return self._spawn(state, plan.name, agent_words(state, plan, self.agent_folder(plan.agent)))
 
     def _spawn_program(self, state: State, name: str) -> ProcessRef:
-
         return self._spawn(state, name, program_words(state, name, self.folder))
 
     def _spawn(self, state: State, name: str, command: Sequence[str]) -> ProcessRef:
@@ -552,7 +546,6 @@ class LocalCluster(ClusterPlan):
         return plan.endpoint
 
     def _connected(self, timeout_s: float) -> set[str]:
-
         try:
             return alive_instances(self.endpoints, self.cluster_id, timeout_s, self.access)
         except JournalError:

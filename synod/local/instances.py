@@ -25,7 +25,6 @@ def forget_removed(cluster: LocalCluster, timeout_s: float) -> list[int]:
 
 
 async def _removed(cluster: LocalCluster, timeout_s: float) -> set[str]:
-
     config = ClientConfig(timeout_s=timeout_s)
     async with connect(
         cluster.endpoints, cluster=cluster.cluster_id, config=config, **cluster.terms

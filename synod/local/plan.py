@@ -368,5 +368,4 @@ class ClusterPlan:
         return ["--identity", str(folder), "--tls", state.tls]
 
     def _provide_operator(self, state: State) -> None:
-
         provide(self.identity(), identity(state.cluster, "operator", "admin"))

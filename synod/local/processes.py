@@ -49,7 +49,6 @@ class ProcessRef:
 
     def signal(self, number: signal.Signals) -> bool:
         """Send a signal to this process and to no other; return False if it is gone."""
-
         try:
             descriptor = open_pidfd(self.pid)
         except OSError:

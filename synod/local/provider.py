@@ -46,7 +46,6 @@ class LocalProvider(LocalCluster):
     """The four verbs. The caller makes starts and stops take turns, because agents' numbers are reused."""
 
     def describe(self, pool: str) -> str:
-
         state = self._file.read()
         if state.has_identities:
             self._allow_schedulers()
@@ -89,7 +88,6 @@ class LocalProvider(LocalCluster):
                 self._spawn_agent(state, plan)
 
     def stop_machine(self, cluster: str, pool: str, machine: str) -> None:
-
         with self._file.changing() as state:
             plan = _plan_of(state, cluster, pool, machine)
             if plan is None:
@@ -152,7 +150,6 @@ def confining_runtime(cluster: str, runtime: str, *, is_root: bool) -> str:
 
 
 def _remove_containers(socket: Path, instance: str) -> None:
-
     try:
         remove_all(socket, instance)
     except DockerAway:

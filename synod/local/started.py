@@ -31,7 +31,6 @@ def started(pid: int) -> str | None:
 
 def _started_elsewhere(pid: int) -> str | None:
     """As ``started``, on systems without /proc."""
-
     try:
         process = psutil.Process(pid)
         return None if process.status() == psutil.STATUS_ZOMBIE else f"{process.create_time():.3f}"

@@ -319,7 +319,6 @@ def free_ports(count: int) -> list[int]:
     """Return ``count`` neighbouring ports on which nobody listens now, nor on nodes' other ports above.
 
     They are far from those of the latest calls, and if possible begin where no earlier call's did."""
-
     rng = random.SystemRandom()
     for avoided in (*[_given] * 100, *[()] * 200):  # where ports are few, one is given again
         first = rng.choice(_FREE_PORTS[:-count])

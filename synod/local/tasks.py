@@ -107,7 +107,6 @@ def end_tasks(agents: Sequence[tuple[Path, str]], children: Children, term_s: fl
 
 def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
     """As ``end_tasks``, and remove the tasks' networks and their resolver."""
-
     agents = list(agents)
     end_tasks(agents, children, TERM_PATIENCE_S)
     for folder, _socket in agents:

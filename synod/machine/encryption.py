@@ -120,7 +120,6 @@ def _require_worker_beside_edge(machine: Machine) -> None:
 
 
 def _require_tunnel(machine: Machine) -> None:
-
     if WORKER not in machine.roles:
         return
     is_ipv4 = ip_address(machine.address).version == 4

@@ -253,7 +253,6 @@ def docker_volumes(folder: MachineFolder) -> list[str]:
 
 def _cluster_of(folder: MachineFolder) -> str:
     """Return the ECS cluster of this machine's agent; "" if it has never run."""
-
     with suppress(FolderError):
         if identity := read_identity(folder.path / "agent"):
             return identity.cluster
@@ -261,7 +260,6 @@ def _cluster_of(folder: MachineFolder) -> str:
 
 
 def _remove_containers(instance: str, cluster: str) -> None:
-
     try:
         remove_all(DOCKER_SOCKET, instance, cluster)
     except DockerAway:  # it may have been uninstalled

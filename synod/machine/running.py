@@ -133,7 +133,6 @@ def look_after(folder: MachineFolder) -> tuple[NodeMember, ...]:
 
 def renew_operator(folder: MachineFolder) -> None:
     """Keep a server's operator valid, and have it follow a rotation of the CA: no process of its own does."""
-
     own = Credentials(folder.identity("operator"))
     refresh(own, folder.endpoints(), is_due=own.life.passed(time.time()) > RENEWED_AT[0])
 

@@ -35,7 +35,6 @@ UNIT_STOP_S = 120
 
 def main(folder: str, engine: str = "") -> None:
     """Stop the tasks of the agent with this directory and Docker socket, if the machine is going down."""
-
     if shutdown_at(Path(folder), this_boot()) is not None:
         try:
             end_tasks([(Path(folder), engine)], Children(), TERM_S)

@@ -43,7 +43,6 @@ def synod_cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
     """A cluster of real nodes to kill, pause and partition. Its history is checked when the test ends."""
-
     size = _size(request)
     folder = tmp_path_factory.mktemp("synod")
     try:
@@ -76,14 +75,12 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
 
 
 def _command(item: pytest.Item) -> str:
-
     return shlex.join(["pytest", item.nodeid])
 
 
 @pytest.fixture
 def synod_sim(request: pytest.FixtureRequest) -> Simulator:
     """A function that runs a trio scenario in the deterministic simulator, over many seeds."""
-
     size = _size(request)
     if size.get("agents"):
         pytest.fail("pytest.mark.synod: synod_sim has no agents; use sim.add_instance", pytrace=False)

@@ -57,7 +57,6 @@ def _ask_by_grpcio(
     timeout_s: float,
     access: Access | None,
 ) -> Any:
-
     with open_channel(grpc, endpoint, client_files(access)) as channel:
         call = channel.unary_unary(method.path, response_deserializer=method.decode_reply)
         try:
@@ -154,7 +153,6 @@ def blocking_tls(endpoint: str, deadline: float, access: Access) -> BlockingConn
 
     Raises ``OSError``, ``NotSent`` and ``NotTrusted``.
     """
-
     session = ClientTlsSession(access.credentials, endpoint)
     sock = socket.create_connection(address_of(endpoint), left_s(deadline))
     try:

@@ -170,7 +170,6 @@ def _write(folder: Path, private: bytes, granted: pb.Granted) -> None:
 
 def _joining_key(path: Path) -> tuple[bytes, bytes]:
     """Return the private and public key to join with, reusing those of an interrupted attempt."""
-
     if not exists(path):
         private, public = new_key()
         write_atomically(path, private, 0o600)

@@ -215,7 +215,6 @@ class Requests(ABC):
         return reply.chain or None
 
     async def read_snapshot(self, view: int, after: bytes) -> SnapshotPart:
-
         request = admin_pb2.ReadSnapshotRequest(view=view, after=after)
         reply: admin_pb2.ReadSnapshotReply = await self._call(methods.READ_SNAPSHOT, request)
         end = Trailer.unpack(reply.end) if reply.end else None

@@ -52,7 +52,6 @@ ALARMS_MAX, COMPOSITES_MAX = 1_000, 200
 )
 async def put_metric_alarm(call: Call[Arns]) -> None:
     """Create an alarm, or replace all of one except its tags and its state."""
-
     new = read_alarm(call.params)
     old = _find(call.state, new.name)
     stored = list(old.alarm.metrics) if old and isinstance(old.alarm, Alarm) else []

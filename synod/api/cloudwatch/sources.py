@@ -43,7 +43,6 @@ def sampler_of(api: Api) -> Sampler:
 
 def reader_of(api: Api) -> AbstractAsyncContextManager[Reader]:
     """Open a reader of all metrics. It is cheap enough for one call."""
-
     sampler = sampler_of(api)
     queues = sampler.metrics if sampler.is_running else None
     return open_reader(api.journal, lambda: api.live.state, api.access, api.wall, queues=queues)

@@ -28,7 +28,6 @@ HANDLERS = handlers_in(attributes, balancers, groups, listeners, rules, tags, ta
 
 
 def _background(api: Api) -> Background:
-
     return Background([Certifier(api), moves.RouteMoves(), OutgoingServices()])
 
 

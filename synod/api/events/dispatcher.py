@@ -49,7 +49,6 @@ class Dispatcher:
         return sum(map(len, self._outbox.lanes.values())) if self._outbox else 0
 
     def metrics(self) -> Iterable[Metric]:
-
         yield gauge("synod_api_event_backlog", "Events that wait for a target of a rule.", self.backlog)
         yield counter_by(
             "synod_api_event_attempts",

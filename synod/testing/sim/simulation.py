@@ -132,7 +132,6 @@ class Simulation:
     @asynccontextmanager
     async def open_scheduler(self, name: str, journal: Journal) -> AsyncIterator[Scheduler]:
         """Like ``schedulers.sdk.open_scheduler``, on a client's journal, virtual time and seeded ids."""
-
         rng = self._world.rng(f"scheduler/{next(self._numbers)}")
         async with follow(journal, lazy=True) as feed:
             yield Scheduler(name, journal, feed, rng=rng, wall=lambda: EPOCH_S + trio.current_time())
@@ -141,7 +140,6 @@ class Simulation:
         self, name: str, *, cpu: int = 1024, memory: int = 1024, attributes: Mapping[str, str] | None = None
     ) -> None:
         """Register a connected instance in the default cluster. It has no agent: its tasks stay PENDING."""
-
         cluster = keys.DEFAULT_CLUSTER
         if await self.journal.get(keys.cluster(cluster)) is None:
             await self.journal.offer(offers.create_cluster(cluster))

@@ -27,12 +27,10 @@ class Cbor(Protocol):
         return load(request.body)
 
     def answer(self, model: Model, operation: Operation, value: Mapping[str, Any], request_id: str) -> Reply:
-
         body = b"" if operation.output is None else dumps(_typed(operation.output, value))
         return Reply(body, 200, CONTENT_TYPE, {HEADER: NAME})
 
     def failure(self, model: Model | None, error: ApiError, request_id: str) -> Reply:
-
         name, headers = in_query_mode(model, error)
         shape_id = f"com.amazonaws.{model.name}#{name}" if model else name
         body = {"__type": shape_id, "message": _encodable(error.message), **error.fields}
@@ -41,7 +39,6 @@ class Cbor(Protocol):
 
 def load(body: bytes) -> dict[str, Any]:
     """Return the map of a body; an empty body is an empty map. Raises ``ApiError``."""
-
     if not body:
         return {}
     # The library would compile patterns and follow references, for tags that the protocol does not have.
@@ -73,7 +70,6 @@ def _refuse_tag(_value: object, _immutable: bool) -> NoReturn:
 
 def _plain(value: Any) -> Any:
     """Return what a handler gets for a decoded value. Raises ``ApiError``."""
-
     if value is None or isinstance(value, (str, int, float, bytes)):
         return value
     if isinstance(value, list):
