@@ -32,7 +32,7 @@ from journal.rpc.errors import error_of_call
 from journal.rpc.grpcio_tls import client_files, open_channel
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.releases import check_status
+from journal.rpc.releases import NodeTooOld, check_status
 from journal.security.access import Access
 from journal.security.credentials import Credentials, PemFiles
 from journal.util.endpoints import parse_endpoint
@@ -178,7 +178,7 @@ class GrpcConnection(Requests):
             try:
                 await self._connect()
             except Unavailable as error:
-                self._failure = NotSent(str(error))
+                self._failure = error if isinstance(error, NodeTooOld) else NotSent(str(error))
                 raise copy(self._failure) from None
 
     async def _connect(self) -> None:

@@ -29,7 +29,7 @@ from journal.rpc.http2.on_trio import TrioConnection
 from journal.rpc.http2.tls import ClientTlsSession, PlaintextServer
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.releases import check_status
+from journal.rpc.releases import NodeTooOld, check_status
 from journal.security.access import Access
 from journal.security.credentials import Credentials
 from journal.util.endpoints import host_of, parse_endpoint
@@ -134,7 +134,7 @@ class MainPortLink(Link):
         self._dial = self._session = None
         try:
             return dial.result()
-        except Deferred:
+        except Deferred, NodeTooOld:
             raise
         except trio.TooSlowError:
             raise NotAdmitted(f"{self._endpoint}: no handshake within {HANDSHAKE_S:g} s") from None

@@ -17,6 +17,7 @@ from journal.paxos.membership import Member, Membership
 from journal.paxos.messages import Heartbeat, HeartbeatReply, Prepare, SnapshotChunk
 from journal.rpc.peers import link, transport
 from journal.rpc.peers.codec import pack_message
+from journal.rpc.releases import NodeTooOld
 from journal.storage.memory import MemoryStorage
 from journal.types import Ballot, NodeId, Slot
 from tests.journal.rpc.harness import CLUSTER, batch, guest, served
@@ -112,7 +113,8 @@ async def test_clients_refuse_an_old_node_by_name_and_send_it_no_offer(monkeypat
                 await (await here.connector.connect(here.endpoint)).submit(batch(Offer((Put(b"a", b""),))))
             assert str(error.value) == refusal and isinstance(error.value, NotSent)
             async with connect(here.endpoint) as journal:
-                assert str((await journal.statuses())[here.endpoint]) == refusal
+                reply = (await journal.statuses())[here.endpoint]
+                assert isinstance(reply, NodeTooOld) and str(reply) == refusal
             statuses = await trio.to_thread.run_sync(once.statuses, [here.endpoint], None, 10.0)
             assert statuses == {here.endpoint: refusal}
         assert here.node.space.revision == 0
