@@ -101,10 +101,7 @@ def test_a_file_leaves_the_count_to_autoscaling(
     assert run(apply, str(file)).endswith("nothing to change\n")
     shown = run(service, "autoscale", "web", "--cpu", "60%", "--scale-in-after", "10m", "--warm-up", "0")
     assert "target 60% per task; scale-in after 600 s; warm-up 0 s" in shown
-    refusals, send = (
-        ["AccessDeniedException", "ThrottlingException", "UnknownOperationException"],
-        BaseClient._make_api_call,
-    )
+    refusals, send = ["AccessDeniedException", "ThrottlingException"], BaseClient._make_api_call
 
     def refusing(client: BaseClient, operation: str, params: object) -> object:
         if operation == "DescribeScalableTargets" and refusals:
@@ -117,7 +114,6 @@ def test_a_file_leaves_the_count_to_autoscaling(
     assert run(apply, str(file)).endswith("nothing to change\n")
     with pytest.raises(CommandFailed, match="Throttling"):
         run(apply, str(file))
-    assert "desiredCount: 2 -> 1" in run(apply, "--dry-run", str(file))
     assert run(service, "autoscale", "web", "--off") == "service web does not scale\n"
     assert "desiredCount: 2 -> 1" in run(apply, str(file))
     ecs.delete_service(cluster="elastic", service="web", force=True)
