@@ -134,7 +134,7 @@ class Anarchy:
         counted = Offer(
             (), ranges=(prefix_range(keys.service_tasks_of(CLUSTER, SERVICE)),), at=state.revision
         )
-        self.offer(offers.together(*placings, counted))
+        self.offer(offers.together(*placings, counted, label=f"service {SERVICE}: place {len(placings)}"))
 
     def abandon(self) -> None:
         state = self.rng.choice(self.states[-2:])
