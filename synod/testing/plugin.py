@@ -1,17 +1,19 @@
 """The pytest plugin. pytest loads it in every run, so only its fixtures import the rest of Synod.
 
 Its entry point has the name of this module. So ``-p`` and ``pytest_plugins`` may name it too, and it is still
-registered once.
+registered once. Its imports cannot be ``lazy``: pytest reads every name of a plugin.
 """
 
+from __future__ import annotations
+
 from collections.abc import Generator, Iterator
-lazy import os
-lazy import shlex
+from typing import TYPE_CHECKING
 
 import pytest
 
-lazy from synod.testing.cluster import Cluster, plan
-lazy from synod.testing.sim.seeds import Simulator
+if TYPE_CHECKING:
+    from synod.testing.cluster import Cluster
+    from synod.testing.sim.seeds import Simulator
 
 PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "synod")
 _CLUSTER = pytest.StashKey["Cluster"]()
@@ -43,6 +45,8 @@ def synod_cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
     """A cluster of real nodes to kill, pause and partition. Its history is checked when the test ends."""
+    from synod.testing.cluster import Cluster, plan
+
     size = _size(request)
     folder = tmp_path_factory.mktemp("synod")
     try:
@@ -75,12 +79,19 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
 
 
 def _command(item: pytest.Item) -> str:
+    import shlex
+
     return shlex.join(["pytest", item.nodeid])
 
 
 @pytest.fixture
 def synod_sim(request: pytest.FixtureRequest) -> Simulator:
     """A function that runs a trio scenario in the deterministic simulator, over many seeds."""
+    import os
+    import shlex
+
+    from synod.testing.sim.seeds import Simulator
+
     size = _size(request)
     if size.get("agents"):
         pytest.fail("pytest.mark.synod: synod_sim has no agents; use sim.add_instance", pytrace=False)

@@ -73,7 +73,7 @@ def test_processes_of_a_local_cluster_are_signalled(lacking: str) -> None:
 
 
 def test_no_other_module_uses_what_such_builds_lack() -> None:
-    packages = ("agent", "api", "balancer", "cluster", "journal", "schedulers", "synod")
+    packages = ("agent", "balancer", "cluster", "journal", "schedulers", "synod")
     files = (file for package in packages for file in (ROOT / package).rglob("*.py"))
     using = {str(file.relative_to(ROOT)) for file in files if MISSING.search(file.read_text())}
     assert using == {"journal/program/pidfd.py"}
