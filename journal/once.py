@@ -219,7 +219,9 @@ class _Attempts:
                     if error.endpoint and error.endpoint not in asked:
                         waiting = [error.endpoint, *(other for other in waiting if other != error.endpoint)]
                 except (Unavailable, Overloaded) as error:
-                    last_error = error
+                    is_cut_short = left < PAUSE_S and time.monotonic() >= self._deadline
+                    if last_error is None or not is_cut_short:  # such an attempt says nothing of the node
+                        last_error = error
                     if isinstance(error, Unavailable):
                         self._failing_since.setdefault(endpoint, began)
             time.sleep(PAUSE_S)

@@ -206,3 +206,16 @@ def test_timeout_error_reports_the_leaders_overload_rather_than_a_later_redirect
 
     with pytest.raises(Unavailable, match="last error: disk_reserve_bytes"):
         _Attempts(["a", "b", "c"], 3).first_response(call)
+
+
+def test_an_attempt_that_the_deadline_cuts_short_does_not_hide_the_reason(monkeypatch):
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now, sleep=lambda _seconds: None)
+    monkeypatch.setattr("journal.once.time", clock)
+    attempts = iter([(0.999, "no trusted certificate"), (1.0, "no answer within 0.001 s")])
+
+    def call(_endpoint, _timeout_s):
+        clock.now, reason = next(attempts)
+        raise Unavailable(reason)
+
+    with pytest.raises(Unavailable, match="last error: no trusted certificate"):
+        _Attempts(["a:1"], 1.0).first_response(call)
