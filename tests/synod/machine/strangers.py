@@ -193,7 +193,7 @@ def _paths() -> list[str]:
     """Return all that looks like the path of a URL in the source of the servers."""
     files = (
         file
-        for package in ("agent", "api", "balancer", "cluster", "journal")
+        for package in ("agent", "balancer", "cluster", "journal", "synod/api", "synod/commands")
         for file in ROOT.glob(f"{package}/**/*.py")
     )
     texts = (text for file in files for text in re.findall(r'"(/[\w/.-]+|v\d/[\w/.-]+)"', file.read_text()))
