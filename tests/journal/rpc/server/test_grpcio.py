@@ -26,6 +26,7 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.peers import link
 from journal.rpc.server import grpcio_connection, grpcio_port, grpcio_sockets
 from journal.rpc.server.edge import EdgeLimits
+from journal.rpc.server.grpcio_connection import GrpcioConnection
 from journal.rpc.server.grpcio_port import GrpcioPort
 from journal.rpc.server.server import check_transport
 from journal.security.access import Access
@@ -96,6 +97,11 @@ async def until_closed(client):
                 await client.send(frame(kind, frames.ACK, 0, payload if kind == PING else b""))
 
 
+def grpcio_connections(server):
+    """Return the dispatcher's connections, without those of the direct port, which any process may call."""
+    return [connection for connection in connections_of(server) if isinstance(connection, GrpcioConnection)]
+
+
 async def store_large_value(here):
     """Store 100 kB under ``key`` through the built-in server, which leaves grpcio's without connections."""
     async with aclosing(connector_of(BUILTIN)) as connector:
@@ -129,7 +135,7 @@ async def test_client_is_disconnected_once_its_unread_replies_exceed_the_limit()
         await store_large_value(here)
         async with client_of(here, SMALL_WINDOW) as client:
             await client.send(call(1, methods.GET, GET_KEY), call(3, methods.GET, GET_KEY))
-            (connection,) = await eventually(lambda: connections_of(here.server))
+            (connection,) = await eventually(lambda: grpcio_connections(here.server))
             await eventually(lambda: connection.unread_bytes > 200_000)
             await client.send(call(5, methods.GET, GET_KEY))
             await until_closed(client)
@@ -143,7 +149,7 @@ async def test_client_is_disconnected_once_its_unread_tails_exceed_the_limit():
         await store_large_value(here)
         async with client_of(here, SMALL_WINDOW) as client:
             await client.send(call(1, methods.TAIL, pb.TailRequest()))
-            (connection,) = await eventually(lambda: connections_of(here.server))
+            (connection,) = await eventually(lambda: grpcio_connections(here.server))
             await eventually(lambda: connection.stream_bytes > 100_000)
             await client.send(call(3, methods.TAIL, pb.TailRequest()))
             await until_closed(client)
@@ -162,7 +168,7 @@ async def test_messages_of_failed_streams_count_as_unread_until_their_client_is_
         await store_large_value(here)
         async with client_of(here, SMALL_WINDOW) as client:
             await client.send(*[call(stream, methods.SCAN_IN_PARTS, scan) for stream in (1, 3, 5)])
-            (connection,) = await eventually(lambda: connections_of(here.server))
+            (connection,) = await eventually(lambda: grpcio_connections(here.server))
             await eventually(lambda: here.node.counters.limits_hit["direct_stream_bytes_max"] == 2)
             assert here.server.edge.unsent_bytes() > 500_000
             await client.send(call(7, methods.SCAN_IN_PARTS, scan))
@@ -179,7 +185,7 @@ async def test_server_reads_only_one_request_ahead_of_a_streams_handler():
         await node.submissions(2)
         await client.send(call(3, methods.STATUS, pb.StatusRequest()))
         await next_status(client)  # a round trip, in which the server could have read more
-        (connection,) = connections_of(here.server)
+        (connection,) = grpcio_connections(here.server)
         await eventually(lambda: connection.stream_bytes == len(request))
         for count in range(1, 11):
             await node.submissions(count)
@@ -205,7 +211,7 @@ async def test_client_that_vanishes_during_a_call_leaks_nothing_and_logs_nothing
         await store_large_value(here)
         async with client_of(here, SMALL_WINDOW) as client:
             await client.send(sent, call(5, methods.GET, GET_KEY))
-            (connection,) = await eventually(lambda: connections_of(here.server))
+            (connection,) = await eventually(lambda: grpcio_connections(here.server))
             await eventually(lambda: connection.unread_bytes)
         await until_released(here, connection)
         await eventually(lambda: not here.node.tails.open and not here.server.edge.streams)
@@ -225,7 +231,9 @@ async def test_client_that_vanishes_while_responses_are_being_sent_causes_no_log
                 await client.send(*(call(2 * index + 1, *request) for index, request in enumerate(requests)))
                 for _ in range(frames_read):
                     await client.frame()
-        await eventually(lambda: not any(connection._serving for connection in connections_of(here.server)))
+        await eventually(
+            lambda: not any(connection._serving for connection in grpcio_connections(here.server))
+        )
         # A cancelled handler ends later than its call, and grpcio may yet start calls that it had queued.
         await eventually(lambda: is_idle(here.server) and not here.server.edge.unsent_bytes())
 
@@ -234,7 +242,7 @@ async def test_client_that_vanishes_while_responses_are_being_sent_causes_no_log
 async def test_incomplete_request_fails_at_the_second_periodic_check_but_complete_ones_go_on():
     async with served_fake() as (node, here), client_of(here) as client:
         await client.send(headers(1, methods.GET), call(3, methods.GET, GET_KEY), headers(5, methods.SUBMIT))
-        (connection,) = await eventually(lambda: connections_of(here.server))
+        (connection,) = await eventually(lambda: grpcio_connections(here.server))
         await eventually(lambda: node.reads and connection.calls_open == 3)
         run_periodic_check(here.server)
         assert connection.calls_open == 3
@@ -300,7 +308,7 @@ async def test_connection_is_forgotten_after_the_idle_time_unless_it_has_a_call(
         await node.read_one.wait()
         await fetch_status(idle)
         await eventually(lambda: len(port_of(here.server)._connections) < 2)
-        assert [connection.calls_open for connection in connections_of(here.server)] == [1]
+        assert [connection.calls_open for connection in grpcio_connections(here.server)] == [1]
 
 
 @guest
@@ -316,11 +324,11 @@ async def test_at_the_connection_limit_a_new_client_evicts_an_idle_connection():
     limits = EdgeLimits(direct_connections_max=1)
     async with served_fake(edge=limits) as (_node, here), client_of(here) as idle, client_of(here) as new:
         await fetch_status(idle)
-        await eventually(lambda: not connections_of(here.server)[0].unread_bytes)
+        await eventually(lambda: not grpcio_connections(here.server)[0].unread_bytes)
         await fetch_status(new)
         await until_closed(idle)
         assert (await fetch_status(new, 3))["grpc-status"] == "0"
-        assert len(connections_of(here.server)) == 1
+        assert len(grpcio_connections(here.server)) == 1
 
 
 @guest
@@ -328,7 +336,7 @@ async def test_new_client_at_the_address_of_an_evicted_connection_is_served():
     limits = EdgeLimits(direct_connections_max=1)
     async with served_fake(edge=limits) as (_node, here), client_of(here) as gone, client_of(here) as other:
         await fetch_status(gone)
-        (evicted,) = connections_of(here.server)
+        (evicted,) = grpcio_connections(here.server)
         await eventually(lambda: not evicted._serving)
         evicted.evict("full")
         assert (await fetch_status(gone, 3))["grpc-status"] == "0"  # grpcio shows no difference to a new one
@@ -352,7 +360,7 @@ async def test_client_that_exceeds_the_limit_of_unread_replies_is_disconnected_w
 async def test_call_on_an_open_connection_is_refused_once_its_certificate_has_expired():
     async with served_fake() as (_node, here), client_of(here) as client:
         await fetch_status(client)
-        connections_of(here.server)[0].trusted_until = 0
+        grpcio_connections(here.server)[0].trusted_until = 0
         assert "has expired" in (await fetch_status(client, 3))["grpc-message"]
 
 
@@ -379,7 +387,7 @@ async def test_server_on_an_ipv6_or_wildcard_address_serves_and_disconnects_a_cl
         client = Client(tcp)
         await client.send(BEGIN)
         assert (await fetch_status(client))["grpc-status"] == "0"
-        (connection,) = connections_of(node.server)
+        (connection,) = grpcio_connections(node.server)
         assert connection.caller.address == endpoint_of(*tcp.socket.getsockname()[:2])
         node.server.disconnect(lambda _caller: True, Unavailable("dismissed"))
         await until_closed(client)
