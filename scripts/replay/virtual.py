@@ -14,7 +14,7 @@ from cluster.state import ClusterState, TaskView
 from journal.commits import Commit, commits
 from journal.entries import pack_offers
 from journal.limits import Limits
-from journal.offers import Offer, Put, pack_batch, pack_offer
+from journal.offers import Offer, Put, Verdict, pack_batch, pack_offer
 from journal.space import Space
 from journal.storage.memory import MemoryStorage
 from journal.types import Revision, Slot
@@ -39,7 +39,7 @@ class VirtualCluster:
         self.rejected: list[tuple[str, object]] = []
         """Labels, with their verdicts."""
 
-    def offer(self, offer: Offer) -> object:
+    def offer(self, offer: Offer) -> Verdict:
         """Return its verdict: a revision if it was accepted."""
         packed = pack_offer(1, offer)
         operations = sum(map(len, (offer.mutations, offer.reads, offer.ranges, offer.expect)))
@@ -53,9 +53,10 @@ class VirtualCluster:
             self.rejected.append((offer.label, verdict))
         return verdict
 
-    def must(self, offer: Offer) -> None:
+    def must(self, offer: Offer) -> Revision:
         verdict = self.offer(offer)
         assert isinstance(verdict, int), (offer.label, verdict)
+        return Revision(verdict)
 
     def apply(self, commit: Commit) -> None:
         """Extend this to watch what happens."""

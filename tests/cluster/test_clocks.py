@@ -159,7 +159,7 @@ def test_a_schedule_that_a_wrong_clock_put_in_the_future_goes_on_from_now(change
     assert next_due(world.view, zone_of) > AHEAD
     assert world.runs()
 
-    world.journal.offer(repair(world.view, NOW))
+    world.must(repair(world.view, NOW))
 
     assert next_due(world.view, zone_of) == NOW + 3_600
     assert world.runs() == {}
@@ -172,20 +172,18 @@ def test_runs_that_took_place_while_all_clocks_were_ahead_are_not_repeated(ends)
 
     def run_at(minutes):
         """Return the minutes that were due for the runs that were started."""
-        first = len(world.journal.commits)
+        first = len(world.commits)
         for minute in minutes:
             world.settle(NOW + 60 * minute)
             if ends:
                 world.place(NOW + 60 * minute, exit_code=1)
             world.settle(NOW + 60 * minute)
-        labels = [commit.label for commit in world.journal.commits[first:]]
+        labels = [commit.label for commit in world.commits[first:]]
         return [n for n in range(20) if f"schedule s: start {keys.due_name(NOW + 60 * n)}" in labels]
 
-    world.journal.offer(
-        Offer((Put(keys.schedule_progress("c", "s"), ScheduleProgress(through=NOW + 150).pack()),))
-    )
+    world.must(Offer((Put(keys.schedule_progress("c", "s"), ScheduleProgress(through=NOW + 150).pack()),)))
     assert run_at(range(3, 10)) == list(range(3, 10))
-    world.journal.offer(repair(world.view, NOW))
+    world.must(repair(world.view, NOW))
     assert repair(world.view, NOW) is None
     assert run_at(range(1, 12)) == [1, 2, 10, 11]
     left = world.runs()[keys.due_name(NOW + 180)]
@@ -220,7 +218,7 @@ def test_a_service_waits_neither_for_a_backoff_nor_for_a_start_in_the_future():
     world.add_instance("i0")
     world.create(desired=1)
     world.run_until(world.steady, 120)
-    rollout, ahead = world.truth.service(CLUSTER, "web").rollout, world.now + 86_400
+    rollout, ahead = world.state.service(CLUSTER, "web").rollout, world.now + 86_400
     failed = replace(rollout.deployments[0], failed_tasks=1, updated_at=ahead, next_attempt_at=ahead)
     world.must(Offer((Put(keys.rollout(CLUSTER, "web"), replace(rollout, deployments=(failed,)).pack()),)))
     world.update(desired=2)

@@ -12,7 +12,7 @@ def test_a_machines_name_finds_its_instance_and_no_other_that_claims_it():
     world.attributes = {MACHINE_ATTRIBUTE: "db-77b0"}
     for instance in ("3f2a01", "77b002"):
         world.add_instance(instance)
-    assert find_instance(world.truth, CLUSTER, "db-77b0").id == "77b002"
+    assert find_instance(world.state, CLUSTER, "db-77b0").id == "77b002"
     for unknown in ("", "db-3f2a"):
         with pytest.raises(InstanceNotFound):
-            find_instance(world.truth, CLUSTER, unknown)
+            find_instance(world.state, CLUSTER, unknown)

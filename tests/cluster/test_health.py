@@ -16,8 +16,8 @@ from tests.support.work import calls_during
 
 
 def health(world):
-    view = world.truth.service(CLUSTER, "web")
-    return service_health(world.truth, view, view.service.desired_count)
+    view = world.state.service(CLUSTER, "web")
+    return service_health(world.state, view, view.service.desired_count)
 
 
 def states_during(world, seconds):
@@ -45,8 +45,8 @@ def test_a_service_is_unhealthy_for_as_long_as_its_checks_fail(minimum):
     for task in world.running():
         world.report_health(task.id, HealthStatus.UNHEALTHY)
     assert states_during(world, 120) == {State.UNHEALTHY}
-    stopped = world.truth.tasks(CLUSTER, last=LastStatus.STOPPED)
-    assert {each.state for each in tasks_health(world.truth, stopped)} == {State.FAILED}
+    stopped = world.state.tasks(CLUSTER, last=LastStatus.STOPPED)
+    assert {each.state for each in tasks_health(world.state, stopped)} == {State.FAILED}
     world.well = lambda _task: True
     world.run_until(lambda: health(world).state is State.STEADY, 2_000)
 
@@ -110,7 +110,7 @@ def test_a_balancer_serves_only_if_its_processes_ports_and_targets_are_well(dead
         world.must(Offer((Put(keys.balancer_process(name), BalancerProcess(ports=(80,)).pack()),)))
     for name in dead:
         world.set_alive(name, False)
-    assert balancer_health(world.truth, ports, {"web": counts}).state is state
+    assert balancer_health(world.state, ports, {"web": counts}).state is state
 
 
 def check_cohorts(state):
@@ -130,7 +130,7 @@ def large(tasks):
     """Return the state of a balanced service in which one task's records are there so many times more."""
     world = settled()
     model = world.running()[0].id.encode()
-    records = {change.key: change.value for commit in world.history for change in commit.changes}
+    records = {change.key: change.value for commit in world.commits for change in commit.changes}
     items = [(key, value, 1) for key, value in records.items() if value is not None]
     copied = [item for item in items if model in item[0]]
     items += [(key.replace(model, b"%032x" % n), *rest) for n in range(tasks) for key, *rest in copied]
@@ -190,7 +190,7 @@ def test_a_browser_that_replaces_the_touched_rows_has_every_change_of_health():
         }
 
     state, kept, seen = ClusterState(), {}, set()
-    for commit in world.history:
+    for commit in world.commits:
         state.apply(commit)
         kept |= made(state, rows.touched(state, CLUSTER, [change.key for change in commit.changes]))
         whole = made(state, rows.everything(state, CLUSTER))

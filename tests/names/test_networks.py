@@ -109,7 +109,7 @@ class World(VolumeWorld):
     def __init__(self, *reaches: str, seed: int = 0, copies: int = 1) -> None:
         super().__init__(seed, copies=copies)
         for name, reach in zip("abc", reaches, strict=True):
-            view = self.truth.instance(CLUSTER, name)
+            view = self.state.instance(CLUSTER, name)
             assert view and view.settings and view.registration
             more = (Attribute(name=REACH, value=reach),) if reach else ()
             settings = InstanceSettings(attributes=(*view.settings.record.attributes, *more))
@@ -119,7 +119,7 @@ class World(VolumeWorld):
             )
 
     def live(self) -> list[str]:
-        return [view.instance for view in self.truth.tasks(CLUSTER) if view.task.desired_status == "RUNNING"]
+        return [view.instance for view in self.state.tasks(CLUSTER) if view.task.desired_status == "RUNNING"]
 
 
 @pytest.mark.parametrize(("reaches", "used"), [((ROUTED,) * 3, "abc"), (("e", "e", ""), "ab")])
@@ -134,8 +134,8 @@ def test_other_machines_know_a_jobs_container_by_its_tasks_id(job: JobTask | Non
     world, defined = World(*(ROUTED,) * 3), member("n=web")
     world.register(defined)
     task = replace(task_of(defined, created_at=0.0), job=job)
-    world.must(offers.place(CLUSTER, "a", "t1", task, at=world.truth.revision))
-    [published] = members_of(world.truth, world.truth.task(CLUSTER, "t1")).values()
+    world.must(offers.place(CLUSTER, "a", "t1", task, at=world.state.revision))
+    [published] = members_of(world.state, world.state.task(CLUSTER, "t1")).values()
     assert published.networks == {"n": ("web", "t1") if job else ("web",)}
 
 
@@ -151,7 +151,7 @@ def test_two_schedulers_cannot_put_members_on_two_engines() -> None:
 
     # Nor does one follow members that leave meanwhile.
     _, late = world.placing(defined, 9)
-    for view in world.truth.tasks(CLUSTER):
+    for view in world.state.tasks(CLUSTER):
         world.must(stopping(view, StopCode.USER_INITIATED, "", 0))
     assert isinstance(world.offer(late), Rejected)
     assert len({min(world.placing(defined, seed)[0]) for seed in range(8)}) > 1
@@ -181,7 +181,7 @@ def test_members_go_where_the_volume_of_one_is_or_say_why_not() -> None:
     world.register(web)
     assert {min(world.placing(web, seed)[0]) for seed in range(8)} == {"b"}
     world.set_status("b", InstanceStatus.DRAINING)
-    plan = place(world.truth, Request(cluster=CLUSTER, need=need_of(web)), random.Random(0))
+    plan = place(world.state, Request(cluster=CLUSTER, need=need_of(web)), random.Random(0))
     assert "cannot reach network n, which is with volume" in plan.why and "--task-subnet" in plan.why
 
 
@@ -204,7 +204,7 @@ def test_a_plan_for_the_only_engine_falls_when_another_one_registers() -> None:
 def test_placing_a_member_does_not_look_at_other_projects() -> None:
     def calls() -> int:
         with cProfile.Profile() as profile:
-            Reach(world.truth, CLUSTER, frozenset({"n"}), "", daemon=False, lost=frozenset())
+            Reach(world.state, CLUSTER, frozenset({"n"}), "", daemon=False, lost=frozenset())
         return sum(each.callcount for each in profile.getstats())
 
     world = World("x", "y", "z")

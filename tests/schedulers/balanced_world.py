@@ -75,7 +75,7 @@ class BalancedWorld(ServiceWorld):
     def _add_machine(self, name, address):
         self.add_instance(name)
         self._put(
-            keys.instance(CLUSTER, name), replace(self.truth.instance(CLUSTER, name).record, address=address)
+            keys.instance(CLUSTER, name), replace(self.state.instance(CLUSTER, name).record, address=address)
         )
 
     def _put(self, key, record):
@@ -90,7 +90,7 @@ class BalancedWorld(ServiceWorld):
         self.must(offers.stop(CLUSTER, view.instance, view.id, view.task, view.desired.revision, **why))
 
     def answers(self, task):
-        view = self.truth.task(CLUSTER, task)
+        view = self.state.task(CLUSTER, task)
         return (
             view is not None
             and view.task.task_definition not in self.broken
@@ -102,7 +102,7 @@ class BalancedWorld(ServiceWorld):
         # What ended or was stopped by hand since the step was decided is not the scheduler's doing.
         left = [
             view
-            for view in self.truth.tasks(CLUSTER)
+            for view in self.state.tasks(CLUSTER)
             if view.status and view.status.started_at and view.id not in {stop.view.id for stop in step.stops}
             if view.desired_status == "RUNNING"
             or max(view.desired.revision, view.observed.revision) > step.at
@@ -113,13 +113,13 @@ class BalancedWorld(ServiceWorld):
     # -- agents -------------------------------------------------------------------------
 
     def offer(self, offer):
-        known = len(self.history)
+        known = len(self.commits)
         verdict = super().offer(offer)
-        for key, value, _lease in (change for commit in self.history[known:] for change in commit.changes):
+        for key, value, _lease in (change for commit in self.commits[known:] for change in commit.changes):
             at = keys.parse(key)
             if at.kind is Kind.SEEN_TARGETS:
                 self.traffic[at.instance].hear_hold(at.task, at.name, value and SeenTargets.unpack(value))
-                view = self.truth.task(CLUSTER, at.task)
+                view = self.state.task(CLUSTER, at.task)
                 assert view.desired_status == "RUNNING" or (key, 0) not in offer.expect, (
                     "a hold came too late"
                 )
@@ -127,27 +127,27 @@ class BalancedWorld(ServiceWorld):
                 self.traffic[at.instance].hear_status(at.task, value and TaskStatus.unpack(value))
         return verdict
 
-    def report(self, task, last):
-        view = self.truth.task(CLUSTER, task)
+    def report_status(self, task, last):
+        view = self.state.task(CLUSTER, task)
         traffic, is_asked = self.traffic[view.instance], self._is_to_stop(task)
         if last is LastStatus.RUNNING:
             if not is_asked:
                 self._start(view, traffic)
             return
         if self.time < traffic.draining(self._is_to_stop, self.time).get(task, 0.0):
-            self.later(0.2, lambda: self.report(task, last))
+            self.later(0.2, lambda: self.report_status(task, last))
             return
         for address in [address for address, who in self.listening.items() if who == task]:
             if is_asked and self.now < view.task.stopping_at + DELAY_S:
                 assert not self._is_sent_to(address), "stopped before it had drained"
             del self.listening[address]
-        super().report(task, last)
+        super().report_status(task, last)
 
     def _is_to_stop(self, task):
-        return self.truth.task(CLUSTER, task).task.desired_status == "STOPPED"
+        return self.state.task(CLUSTER, task).task.desired_status == "STOPPED"
 
     def _start(self, view, traffic):
-        host = self.truth.instance(CLUSTER, view.instance).record.address
+        host = self.state.instance(CLUSTER, view.instance).record.address
         port = next(
             n for n in itertools.count(2) if n not in traffic.ports() and (host, n) not in self.listening
         )
@@ -176,8 +176,8 @@ class BalancedWorld(ServiceWorld):
         proxy = self.proxies[name]
         if not proxy.is_alive:
             return
-        for _ in range(self.rng.randint(0, len(self.history) - proxy.heard)):
-            proxy.state.apply(self.history[proxy.heard])
+        for _ in range(self.rng.randint(0, len(self.commits) - proxy.heard)):
+            proxy.state.apply(self.commits[proxy.heard])
             proxy.heard, proxy.holds = proxy.heard + 1, None
         holds = proxy.holds = proxy.holds or Holds(proxy.state, wanted_of(proxy.state), name)
         wanted, admitted, held = (
@@ -189,12 +189,12 @@ class BalancedWorld(ServiceWorld):
         ready = {address for address in admitted if self.answers(self.listening.get(address, ""))}
         proxy.slots = arrange(grown(proxy.slots, len(wanted | held)), wanted, ready, held)
         opened = {slot.address: slot._replace(status="UP") for slot in proxy.slots if slot.is_open}
-        own = self.truth.holds.get(name, {}).values()
+        own = self.state.holds.get(name, {}).values()
         really_held = {(one.address, one.port) for at in own for one in at.record.targets}
         assert opened.keys() <= really_held, "sends without a hold"
 
         def health(target):
-            view = self.truth.task(CLUSTER, target.task)
+            view = self.state.task(CLUSTER, target.task)
             probed = Probed(int(self.answers(view.id)), "L4CON", self.now - view.status.started_at)
             return see(GROUP, target, opened.get((target.address, target.port)), probed)
 

@@ -34,18 +34,13 @@ from cluster.records import (
     resources,
 )
 from cluster.state import ClusterState, TaskView
-from journal.commits import Commit, commits
-from journal.entries import pack_offers
-from journal.limits import Limits
-from journal.offers import LeaseRevoke, Offer, Rejected, Verdict, pack_batch, pack_offer
-from journal.space import Space
-from journal.storage.memory import MemoryStorage
-from journal.types import Revision, Slot
+from journal.offers import LeaseRevoke, Offer, Rejected, Verdict
 from schedulers.losses import Losses
 from schedulers.service.events import CHARACTERS_MAX
 from schedulers.service.images import runs_other_image
 from schedulers.service.offer import offer_of
 from schedulers.service.reconcile import Step, reconcile
+from scripts.replay.virtual import VirtualCluster
 
 CLUSTER = "c"
 EPOCH = 1_700_000_000.0
@@ -79,7 +74,7 @@ class Instance:
     listed: int = -1
 
 
-class ServiceWorld:
+class ServiceWorld(VirtualCluster):
     """``doom(task)`` says how long a task runs before it fails (None: for ever, 0: it never starts);
     ``well(task)`` what its health check says, None: nothing yet."""
 
@@ -92,12 +87,8 @@ class ServiceWorld:
         cluster: str = CLUSTER,
         healthy_after_s: float = HEALTHY_AFTER_S,
     ) -> None:
-        self.cluster = cluster
+        super().__init__(cluster, seed, EPOCH)
         self.healthy_after_s = healthy_after_s
-        self.rng = random.Random(seed)
-        self.space = Space(MemoryStorage())
-        self.truth = ClusterState()
-        self.history: list[Commit] = []
         self.time = 0.0
         self.slow_s = slow_s
         self.copies = [Copy(random.Random(f"{seed}/{n}"), ClusterState()) for n in range(copies)]
@@ -115,7 +106,6 @@ class ServiceWorld:
         self.offer_of: Callable[[Step], Offer] = offer_of
         self.reconcile: Callable[..., Step | None] = reconcile
         self.steps: list[Step] = []
-        self.rejected: list[Rejected] = []
         self.failures: dict[str, int] = {}
         self.checks: list[Callable[[Step, ClusterState], None]] = [within_bounds, self._what_runs_stays]
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
@@ -129,9 +119,13 @@ class ServiceWorld:
 
     # -- time -------------------------------------------------------------------------
 
-    @property
-    def now(self) -> float:
-        return EPOCH + self.time
+    def _advance(self, time: float) -> None:
+        self.time, self.now = time, EPOCH + time
+
+    def _run_next(self) -> None:
+        time, _, act = heapq.heappop(self._heap)
+        self._advance(time)
+        act()
 
     def later(self, delay: float, act: Callable[[], None]) -> None:
         heapq.heappush(self._heap, (self.time + delay, next(self._order), act))
@@ -139,43 +133,25 @@ class ServiceWorld:
     def run(self, seconds: float) -> None:
         end = self.time + seconds
         while self._heap and self._heap[0][0] <= end:
-            self.time, _, act = heapq.heappop(self._heap)
-            act()
-        self.time = end
+            self._run_next()
+        self._advance(end)
 
     def run_until(self, condition: Callable[[], object], within_s: float) -> float:
         """Run until ``condition`` holds; return how long it took. Fails where it takes too long."""
         began, end = self.time, self.time + within_s
         while not condition():
             assert self._heap and self._heap[0][0] <= end, f"not within {within_s:g} s: {self.describe()}"
-            self.time, _, act = heapq.heappop(self._heap)
-            act()
+            self._run_next()
         return self.time - began
-
-    # -- the journal ------------------------------------------------------------------
-
-    def offer(self, offer: Offer) -> Verdict:
-        slot = Slot(self.space.applied + 1)
-        entry = pack_offers(0, [pack_batch(b"", 0, 0, [pack_offer(1, offer)])])
-        folded = self.space.fold(slot, entry)
-        for commit in commits(slot, entry, folded.outcome):
-            self.history.append(commit)
-            self.truth.apply(commit)
-        return folded.verdicts[0][0]
-
-    def must(self, offer: Offer) -> Revision:
-        verdict = self.offer(offer)
-        assert isinstance(verdict, int), verdict
-        return Revision(verdict)
 
     # -- scheduler copies -----------------------------------------------------------------
 
     def _schedule(self, number: int) -> None:
         copy = self.copies[number]
         self.later(copy.rng.uniform(0.05, 0.4), lambda: self._schedule(number))
-        behind = len(self.history) - copy.heard
+        behind = len(self.commits) - copy.heard
         for _ in range(copy.rng.randint(0, behind) if len(self.copies) > 1 else behind):
-            copy.state.apply(self.history[copy.heard])
+            copy.state.apply(self.commits[copy.heard])
             copy.heard += 1
         if copy.decided != copy.state.revision or copy.misses_some:
             copy.losses.look(copy.state, [self.cluster], self.time)
@@ -199,17 +175,12 @@ class ServiceWorld:
                 copy.wake_at = min(copy.wake_at, step.wake_at - EPOCH)
 
     def take(self, step: Step) -> Verdict:
-        offer = self.offer_of(step)
-        operations = len(offer.reads) + len(offer.ranges) + len(offer.expect) + len(offer.mutations)
-        assert operations <= Limits().offer_operations_max, f"{operations} operations in one offer"
         assert all(len(event.message) <= CHARACTERS_MAX for event in step.rollout.events)
-        verdict = self.offer(offer)
-        if isinstance(verdict, Rejected):
-            self.rejected.append(verdict)
-        else:
+        verdict = self.offer(self.offer_of(step))
+        if not isinstance(verdict, Rejected):
             self.steps.append(step)
             for check in self.checks:
-                check(step, self.truth)
+                check(step, self.state)
         return verdict
 
     def crash(self, number: int) -> None:
@@ -233,7 +204,7 @@ class ServiceWorld:
 
     def connect(self, name: str) -> None:
         instance = self.instances[name]
-        registration = self.truth.instance(self.cluster, name)
+        registration = self.state.instance(self.cluster, name)
         assert registration is not None and registration.registration is not None
         instance.lease = next(self._leases)
         instance.up = True
@@ -245,7 +216,7 @@ class ServiceWorld:
                 lease=instance.lease,
                 ttl_ms=10_000,
                 registration=registration.registration.revision,
-                at=self.truth.revision,
+                at=self.state.revision,
             )
         )
 
@@ -255,7 +226,7 @@ class ServiceWorld:
         self.must(Offer(mutations=(LeaseRevoke(self.instances[name].lease),)))
 
     def set_status(self, name: str, status: InstanceStatus) -> None:
-        view = self.truth.instance(self.cluster, name)
+        view = self.state.instance(self.cluster, name)
         assert view is not None and view.registration is not None
         at = view.registration
         self.must(offers.set_instance_status(self.cluster, name, at.record, at.revision, status))
@@ -265,11 +236,11 @@ class ServiceWorld:
         instance = self.instances[name]
         if not instance.up:
             return
-        if instance.listed != self.truth.revision:
-            instance.listed = self.truth.revision
+        if instance.listed != self.state.revision:
+            instance.listed = self.state.revision
             instance.tasks = [
                 (it, it.task.desired_status == "STOPPED", it.last_status == "PENDING", self.is_checked(it))
-                for it in sorted(self.truth.live_tasks(self.cluster, name), key=lambda it: it.id)
+                for it in sorted(self.state.live_tasks(self.cluster, name), key=lambda it: it.id)
             ]
         for view, is_to_stop, is_pending, is_checked in instance.tasks:
             if is_to_stop:
@@ -293,10 +264,10 @@ class ServiceWorld:
     def _once(self, view: TaskView, what: str, delay: float, status: LastStatus) -> None:
         if (view.id, what) not in self._handled:
             self._handled.add((view.id, what))
-            self.later(delay, lambda: self.report(view.id, status))
+            self.later(delay, lambda: self.report_status(view.id, status))
 
-    def report(self, task: str, last: LastStatus) -> None:
-        view = self.truth.task(self.cluster, task)
+    def report_status(self, task: str, last: LastStatus) -> None:
+        view = self.state.task(self.cluster, task)
         if view is None or view.stopped or view.last_status is last or not self.instances[view.instance].up:
             self._handled = {(t, w) for t, w in self._handled if t != task or view is None or view.stopped}
             return
@@ -324,45 +295,22 @@ class ServiceWorld:
                 status = replace(status, containers=(container,))
             if not asked:
                 self.failures[view.task.started_by] = self.failures.get(view.task.started_by, 0) + 1
-        assert view.desired is not None
-        self.must(
-            offers.report(
-                self.cluster,
-                view.instance,
-                task,
-                view.task,
-                view.desired.revision,
-                status,
-                before=before,
-                before_revision=view.observed.revision if view.observed else Revision(0),
-            )
-        )
+        self.report(view, status)
 
     def report_health(self, task: str, health: HealthStatus) -> None:
         self.report_change(task, health_status=health)
 
     def report_change(self, task: str, **fields: Any) -> None:
-        view = self.truth.task(self.cluster, task)
-        assert view is not None and view.status is not None and view.observed and view.desired
-        self.must(
-            offers.report(
-                self.cluster,
-                view.instance,
-                task,
-                view.task,
-                view.desired.revision,
-                replace(view.status, **fields),
-                before=view.status,
-                before_revision=view.observed.revision,
-            )
-        )
+        view = self.state.task(self.cluster, task)
+        assert view is not None and view.status is not None
+        self.report(view, replace(view.status, **fields))
 
     # -- services -------------------------------------------------------------------------
 
     def define(
         self, family: str = "web", *, cpu: int = 100, memory: int = 100, checked: bool = False, **fields: Any
     ) -> str:
-        revision = len(self.truth.family(family)) + 1
+        revision = len(self.state.family(family)) + 1
         check = HealthCheck(command=("CMD", "x")) if checked else None
         container = ContainerDefinition(name="main", command=("x",), health_check=check, **fields)
         definition = TaskDefinition(
@@ -403,12 +351,12 @@ class ServiceWorld:
             created_at=self.now,
             **fields,
         )
-        self.must(offers.create_service(self.cluster, service, at=self.truth.revision))
+        self.must(offers.create_service(self.cluster, service, at=self.state.revision))
         return deployment.id
 
     def is_checked(self, view: TaskView) -> bool:
         name = view.task.task_definition
-        if name not in self._is_checked and (found := self.truth.definition(name)):
+        if name not in self._is_checked and (found := self.state.definition(name)):
             self._is_checked[name] = found.record.container_definitions[0].health_check is not None
         return self._is_checked.get(name, False)
 
@@ -419,7 +367,7 @@ class ServiceWorld:
 
     def update(self, name: str = "web", *, definition: str = "", desired: int | None = None) -> str:
         """Change a service as UpdateService does; return the id of the PRIMARY deployment."""
-        view = self.truth.service(self.cluster, name)
+        view = self.state.service(self.cluster, name)
         assert view is not None and view.desired is not None
         new = view.service
         if desired is not None:
@@ -431,7 +379,7 @@ class ServiceWorld:
         return new.deployments[0].id
 
     def delete(self, name: str = "web") -> None:
-        view = self.truth.service(self.cluster, name)
+        view = self.state.service(self.cluster, name)
         assert view is not None and view.desired is not None
         new = replace(view.service, status=ServiceStatus.DRAINING, desired_count=0)
         self.must(offers.change_service(self.cluster, view.service, new, view.desired.revision))
@@ -475,13 +423,13 @@ class ServiceWorld:
             assert len(stopped) == 1, f"{len(stopped)} tasks are stopped, {len(runs)} run on of {least}"
 
     def service(self, name: str = "web") -> Service:
-        view = self.truth.service(self.cluster, name)
+        view = self.state.service(self.cluster, name)
         assert view is not None
         return view.service
 
     def tasks(self, name: str = "web", deployment: str = "") -> list[TaskView]:
         """Return the tasks that hold something."""
-        views = self.truth.service_tasks(self.cluster, name)
+        views = self.state.service_tasks(self.cluster, name)
         return [v for v in views if not v.stopped and deployment in ("", v.task.started_by)]
 
     def running(self, name: str = "web", deployment: str = "") -> list[TaskView]:
@@ -492,16 +440,16 @@ class ServiceWorld:
         ]
 
     def events(self, name: str = "web") -> list[str]:
-        view = self.truth.service(self.cluster, name)
+        view = self.state.service(self.cluster, name)
         return [event.message for event in view.rollout.events] if view else []
 
     def state_of(self, deployment: str, name: str = "web") -> RolloutState | None:
-        view = self.truth.service(self.cluster, name)
+        view = self.state.service(self.cluster, name)
         found = view.rollout.deployment(deployment) if view else None
         return found.rollout_state if found else None
 
     def steady(self, name: str = "web") -> bool:
-        view = self.truth.service(self.cluster, name)
+        view = self.state.service(self.cluster, name)
         return (
             view is not None
             and view.rollout.steady
@@ -511,7 +459,7 @@ class ServiceWorld:
 
     def describe(self) -> str:
         lines = []
-        for view in self.truth.services(self.cluster):
+        for view in self.state.services(self.cluster):
             tasks = [
                 f"{t.id[:4]}@{t.instance} {t.task.started_by[-4:]} {t.last_status}->{t.task.desired_status}"
                 for t in self.tasks(view.name)

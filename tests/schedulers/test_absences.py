@@ -26,7 +26,7 @@ def world() -> ServiceWorld:
 
 
 def context(here: ServiceWorld, monotonic: float) -> Context:
-    return Context(here.truth, 100.0 + monotonic, random.Random(1), monotonic)
+    return Context(here.state, 100.0 + monotonic, random.Random(1), monotonic)
 
 
 def notes(copy: AbsenceController, here: ServiceWorld, monotonic: float) -> list[Offer]:
@@ -34,7 +34,7 @@ def notes(copy: AbsenceController, here: ServiceWorld, monotonic: float) -> list
 
 
 def since(here: ServiceWorld, name: str) -> float | None:
-    view = here.truth.instance(CLUSTER, name)
+    view = here.state.instance(CLUSTER, name)
     assert view is not None
     return view.away_since
 
@@ -56,7 +56,7 @@ def test_an_absence_is_noted_after_a_moment_and_taken_back() -> None:
     assert notes(absences, here, 70.0) == []
     [back] = notes(absences, here, 70.0 + LATEST_S)
     here.must(back)
-    view = here.truth.instance(CLUSTER, "a")
+    view = here.state.instance(CLUSTER, "a")
     assert view is not None and view.away is None
 
 
@@ -89,10 +89,10 @@ def test_the_grace_period_begins_only_when_some_agent_is_connected() -> None:
     here, losses = world(), Losses(60.0)
     here.disconnect("a")
     here.disconnect("b")
-    losses.look(here.truth, [CLUSTER], 0.0)
+    losses.look(here.state, [CLUSTER], 0.0)
     here.connect("a")
-    losses.look(here.truth, [CLUSTER], 59.0)
-    assert [losses.lost(here.truth, CLUSTER, "b", now) for now in (118.0, 119.0)] == [False, True]
+    losses.look(here.state, [CLUSTER], 59.0)
+    assert [losses.lost(here.state, CLUSTER, "b", now) for now in (118.0, 119.0)] == [False, True]
 
 
 @pytest.mark.parametrize(("returns", "lost_at"), [(0, 60), (4, 60), (5, 142), (10, 192), (39, 360)])
@@ -106,8 +106,8 @@ def test_the_grace_is_put_off_for_a_limited_time_while_many_agents_come_back(ret
     for step in range(50):
         if 0 < step <= returns:
             here.connect(names[step])
-        losses.look(here.truth, [CLUSTER], 10.0 * step)
-        assert losses.lost(here.truth, CLUSTER, "i0", 10.0 * step) == (10 * step >= lost_at)
+        losses.look(here.state, [CLUSTER], 10.0 * step)
+        assert losses.lost(here.state, CLUSTER, "i0", 10.0 * step) == (10 * step >= lost_at)
 
 
 @pytest.mark.parametrize(
@@ -148,15 +148,15 @@ def test_machines_that_were_lost_long_ago_do_not_delay_the_next_loss() -> None:
 
 def test_a_small_cluster_waits_as_long_as_the_whole_journal_needs() -> None:
     here, losses = world(), Losses(60.0)
-    record = here.truth.instance(CLUSTER, "a").record
+    record = here.state.instance(CLUSTER, "a").record
     here.must(create_cluster("large"))
     for number in range(98):
         here.must(register_instance("large", f"i{number}", record))
     here.disconnect("b")
-    losses.look(here.truth, [CLUSTER], 0)
+    losses.look(here.state, [CLUSTER], 0)
     assert losses.wake_at(0) == 32 + 60
     here.connect("b")
-    losses.look(here.truth, [CLUSTER], 10)
+    losses.look(here.state, [CLUSTER], 10)
     here.disconnect("b")
-    losses.look(here.truth, [CLUSTER], 1_000)
+    losses.look(here.state, [CLUSTER], 1_000)
     assert losses.wake_at(1_000) == 1_060, "by now the large cluster is just switched off"

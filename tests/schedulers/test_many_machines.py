@@ -64,7 +64,7 @@ def test_looking_for_losses_passes_connected_instances_by():
 
 def test_an_agent_wakes_the_services_that_it_may_concern():
     def woken(instance):
-        context = Context(here.truth, here.now, random.Random(1), here.now)
+        context = Context(here.state, here.now, random.Random(1), here.now)
         list(offers_of(controller, context))
         changed = keys.parse(keys.alive(CLUSTER, instance))
         return {name for _, name in controller.keys_for(context, changed) if name}

@@ -159,7 +159,7 @@ def test_a_service_keeps_its_proportions_as_it_grows_and_shrinks():
     for count, wanted in ((3, "aab"), (9, "aaaaaabbb"), (5, "aaabb"), (1, "b")):
         world.update(desired=count)
         world.run(30)
-        tasks = world.truth.service_tasks(world.cluster, "web")
+        tasks = world.state.service_tasks(world.cluster, "web")
         assert "".join(sorted(it.task.capacity_provider_name for it in tasks)) == wanted
         assert all(it.instance[0] == it.task.capacity_provider_name for it in tasks)
 
@@ -191,7 +191,7 @@ def test_a_service_waits_for_its_pool_and_says_so():
     world.create(desired=4, capacity_provider_strategy=items("b:1 a:1"))
     world.run(10)
     assert len(world.tasks()) == 2 and any("pool a has no room and can grow" in it for it in world.events())
-    why = of_service(world.truth, world.truth.service("c", "web"))
+    why = of_service(world.state, world.state.service("c", "web"))
     assert why["reasons"][0] == "Pool a has no room and can grow."
     assert (
         why["help"][0].startswith("room in pool a") and "one more instance in pool a or b" in why["help"][1]

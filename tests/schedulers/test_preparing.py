@@ -42,12 +42,12 @@ def running(desired=1, seed=0, instances=3, **options):
     world.create(
         definition=world.define(image="app"), desired=desired, **{"minimum": 0, "maximum": 100, **options}
     )
-    world.run_until(lambda: world.truth.service(CLUSTER, "web").rollout.steady, 120)
+    world.run_until(lambda: world.state.service(CLUSTER, "web").rollout.steady, 120)
     return world
 
 
 def requests(world):
-    return {names[1:]: at for names, at in world.truth.records_below(Kind.PREPARATION, CLUSTER)}
+    return {names[1:]: at for names, at in world.state.records_below(Kind.PREPARATION, CLUSTER)}
 
 
 def answer(world, services=("web",), **facts):
@@ -64,7 +64,7 @@ def keep_answering(world, answered=None, **facts):
 
 
 def change(world, name="web", **changes):
-    view = world.truth.service(CLUSTER, name)
+    view = world.state.service(CLUSTER, name)
     world.must(
         offers.change_service(CLUSTER, view.service, replace(view.service, **changes), view.desired.revision)
     )
@@ -83,13 +83,13 @@ def test_the_old_task_runs_until_its_machine_is_ready_and_the_new_one_starts_the
     answer(world, progress="pulling app: 1 of 2 layers")
     world.run(60)
     assert ids(world) == {old.id} and "1 of 2 layers" in preparing(
-        world.truth, world.truth.service(CLUSTER, "web")
+        world.state, world.state.service(CLUSTER, "web")
     )
     answer(world, **READY)
     world.run_until(world.steady, 60)
     [new] = world.running()
     assert (new.instance, new.task.image_digests) == (old.instance, {"main": NEW})
-    assert not requests(world) and not world.truth.records_below(Kind.PREPARED, CLUSTER)
+    assert not requests(world) and not world.state.records_below(Kind.PREPARED, CLUSTER)
 
 
 @pytest.mark.parametrize("daemon", [False, True])
@@ -98,7 +98,7 @@ def test_a_release_that_cannot_be_prepared_stops_nothing(daemon):
     before, deployment = ids(world), world.update(definition=world.define(image="app"))
     keep_answering(world, failure="CannotPullContainerError: manifest unknown")
     world.run(600)
-    known = world.truth.service(CLUSTER, "web").rollout.deployment(deployment)
+    known = world.state.service(CLUSTER, "web").rollout.deployment(deployment)
     assert ids(world) == before and 3 < known.failed_tasks < 40
     assert known.last_failure == f"{NOT_PREPARED}: CannotPullContainerError: manifest unknown"
 
@@ -179,9 +179,9 @@ def test_a_takeover_rests_while_its_machine_is_away_and_ends_with_it():
     assert {at.record.replaces for at in requests(world).values()} == {("old-db", "old-web")}
     world.disconnect("i1")
     world.run(10)
-    revision = world.truth.revision
+    revision = world.state.revision
     world.run(20)
-    assert world.truth.revision == revision
+    assert world.state.revision == revision
     world.set_status("i1", InstanceStatus.INACTIVE)
     world.run_until(world.steady, 120)
 
@@ -205,10 +205,10 @@ def test_the_command_of_a_release_that_was_replaced_does_not_start():
     keep_answering(world, **READY)
     world.run(10)
     job = job_before("web", migrating)
-    assert world.truth.job(CLUSTER, job).job.cancellation is None
+    assert world.state.job(CLUSTER, job).job.cancellation is None
     change(world, deployments=(first,))
     world.run(10)
-    assert world.truth.job(CLUSTER, job).job.cancellation
+    assert world.state.job(CLUSTER, job).job.cancellation
 
 
 @pytest.mark.parametrize("digests", [{}, {"main": OLD}])
@@ -223,9 +223,9 @@ def test_a_takeover_keeps_only_the_digests_that_its_machine_confirms(digests):
 def test_a_deleted_service_leaves_no_request():
     world = taking_over()
     world.delete()
-    view = world.truth.service(CLUSTER, "db")
+    view = world.state.service(CLUSTER, "db")
     where = CLUSTER, view.service, view.desired.revision
-    world.must(offers.delete_service(*where, has_tasks=False, at=world.truth.revision))
+    world.must(offers.delete_service(*where, has_tasks=False, at=world.state.revision))
     world.run(10)
     assert not requests(world)
 
@@ -237,7 +237,7 @@ def test_a_project_waits_a_minute_at_most_between_attempts():
     world.update(definition=world.define(image="app"))
     keep_answering(world, **READY)
     world.run(1800)
-    rollout = world.truth.service(CLUSTER, "web").rollout.deployments[0]
+    rollout = world.state.service(CLUSTER, "web").rollout.deployments[0]
     assert rollout.failed_tasks > 20 and rollout.next_attempt_at <= world.now + 60
 
 
@@ -247,7 +247,7 @@ def test_compose_runs_on_until_all_services_fit_together():
     keep_answering(world, services=("web", "db"), **READY)
     world.run(60)
     assert not any(at.record.stops for at in requests(world).values()) and not world.tasks()
-    assert "would have no room" in preparing(world.truth, world.truth.service(CLUSTER, "web"))
+    assert "would have no room" in preparing(world.state, world.state.service(CLUSTER, "web"))
     world.add_instance("i2")
     world.run_until(lambda: world.steady() and world.steady("db"), 60)
 
@@ -263,7 +263,7 @@ def test_the_old_release_is_restarted_while_the_new_one_is_held_back(held_by):
         migrating = replace(first, id="next", before=first.task_definition)
         change(world, deployments=(migrating, first), restart=None if held_by == "command" else Restart())
     world.run(10)
-    world.report(task.id, LastStatus.STOPPED)
+    world.report_status(task.id, LastStatus.STOPPED)
     world.run(60)
     assert [view.task.started_by for view in world.running()] == [first.id]
 
@@ -282,10 +282,10 @@ def test_a_failed_migration_holds_back_the_releases_that_waited_for_it():
     job = job_before("web", failed)
     world.must(Offer((Put(keys.job_status(CLUSTER, job), JobStatus(state=JobState.FAILED).pack()),)))
     world.run(60)
-    assert awaited(world.truth, world.truth.service(CLUSTER, "worker")).is_hopeless and not world.tasks(
+    assert awaited(world.state, world.state.service(CLUSTER, "worker")).is_hopeless and not world.tasks(
         "worker"
     )
-    registered = replace(world.truth.definition("worker:1").record, registered_at=first.created_at + 1)
+    registered = replace(world.state.definition("worker:1").record, registered_at=first.created_at + 1)
     world.must(Offer((Put(keys.task_definition("worker:1"), registered.pack()),)))
     world.update("worker", definition="worker:1")  # a restart
     world.run(60)
@@ -325,10 +325,10 @@ def test_the_answer_to_an_applys_request_goes_with_that():
     key = Kind.PREPARATION.key(CLUSTER, "i0", "trial")
     world.must(Offer((Put(key, Preparation(task=world.running()[0].task).pack()),)))
     answer(world, ["trial"], **READY)
-    assert not [*abandoned_answers(world.truth, CLUSTER, "trial")]
+    assert not [*abandoned_answers(world.state, CLUSTER, "trial")]
     world.must(Offer((Delete(key),)))
-    world.must(*abandoned_answers(world.truth, CLUSTER, "trial"))
-    assert not world.truth.records_below(Kind.PREPARED, CLUSTER)
+    world.must(*abandoned_answers(world.state, CLUSTER, "trial"))
+    assert not world.state.records_below(Kind.PREPARED, CLUSTER)
 
 
 def test_no_task_stops_for_a_release_of_which_only_a_part_fits():

@@ -9,9 +9,9 @@ import pytest
 
 from cluster.offers.schedules import delete_schedule, put_schedule
 from cluster.records import Overlap, QueuedRun, RunState, Schedule
+from journal.offers import Rejected
 from schedulers.schedule import decide as deciding
 from schedulers.schedule.decide import MISSED
-from tests.cluster.naive import Refused
 from tests.support.schedulers.schedules import CLUSTER, World
 
 
@@ -58,7 +58,7 @@ def _is_skipped_by_clocks(night, zone):
 def test_two_that_have_not_heard_of_each_other_start_a_run_once():
     world = World(2, expression="rate(1 minute)", changed_at=0.0, created_at=0.0)
     for copy in world.copies:
-        copy.hear(world.journal)
+        copy.hear(world)
     assert [world.step(copy, 60.0) for copy in world.copies] == [None, None]
     assert len(world.queue()) == 1
 
@@ -66,7 +66,7 @@ def test_two_that_have_not_heard_of_each_other_start_a_run_once():
 def test_one_that_lags_does_not_start_a_run_again_that_has_left_the_queue():
     world = World(2, expression="rate(1 minute)")
     for copy in world.copies:
-        copy.hear(world.journal)
+        copy.hear(world)
     world.step(world.copies[0], 60.0)
     world.place(61.0)
     world.step(world.copies[1], 62.0)
@@ -120,7 +120,8 @@ def test_a_schedule_goes_when_it_is_over_and_leaves_nothing():
     world.place(301.0, exit_code=0)
     world.settle(302.0)
     assert world.view is None
-    assert not [key for key in world.journal.values if b"/schedule/" in key]
+    values = {change.key: change.value for commit in world.commits for change in commit.changes}
+    assert {value for key, value in values.items() if b"/schedule/" in key} == {None}
 
 
 def test_what_is_switched_off_changed_or_out_of_its_dates_is_not_due():
@@ -129,9 +130,9 @@ def test_what_is_switched_off_changed_or_out_of_its_dates_is_not_due():
     assert world.settle(1000.0) == 1060.0
     assert world.settle(1060.0) == float("inf")
     off = Schedule(expression="rate(1 minute)", run=QueuedRun(task_definition="job", count=1), enabled=False)
-    world.journal.offer(put_schedule(CLUSTER, "s", off, world.view.desired.revision))
+    world.must(put_schedule(CLUSTER, "s", off, world.view.desired.revision))
     assert world.settle(5000.0) == float("inf")
-    world.journal.offer(delete_schedule(world.view))
+    world.must(delete_schedule(world.view))
     assert world.view is None
 
 
@@ -151,7 +152,7 @@ def test_a_change_that_keeps_the_times_keeps_the_run_that_is_due():
     world = World(expression="rate(1 minute)")
     before = world.view.desired
     changed = replace(before.record, description="new", changed_at=70.0).following(before.record)
-    world.journal.offer(put_schedule(CLUSTER, "s", changed, before.revision))
+    world.must(put_schedule(CLUSTER, "s", changed, before.revision))
     world.settle(71.0)
     assert len(world.queue()) == 1
 
@@ -160,8 +161,7 @@ def test_a_deletion_that_has_not_heard_of_a_run_cannot_leave_it_behind():
     world = World(expression="rate(1 minute)")
     deletion = delete_schedule(world.view)
     world.settle(60.0)
-    with pytest.raises(Refused):
-        world.journal.offer(deletion)
+    assert isinstance(world.offer(deletion), Rejected)
 
 
 def test_a_single_run_that_was_missed_is_listed_for_a_day():
@@ -177,8 +177,6 @@ def test_all_earlier_runs_are_replaced():
     world = World(expression="rate(1 minute)")
     world.settle(300.0)
     before = world.view.desired
-    world.journal.offer(
-        put_schedule(CLUSTER, "s", replace(before.record, overlap=Overlap.REPLACE), before.revision)
-    )
+    world.must(put_schedule(CLUSTER, "s", replace(before.record, overlap=Overlap.REPLACE), before.revision))
     world.settle(360.0)
     assert [at.record.submitted_at for at in world.queue().values()] == [360.0]

@@ -26,7 +26,7 @@ def watching(*, rollback=True, enable=True, names=("busy",), minutes=None):
     first = here.create(desired=2)
     here.run_until(here.steady, SOON_S)
     here.must(alarms.put(None, alarm(period_s=10, evaluation_periods=3)))
-    view = here.truth.service(CLUSTER, "web")
+    view = here.state.service(CLUSTER, "web")
     watched = DeploymentAlarms(alarm_names=names, enable=enable, rollback=rollback)
     configuration = DeploymentConfiguration(alarms=watched, bake_time_in_minutes=minutes)
     new = replace(view.service, deployment_configuration=configuration)
@@ -36,7 +36,7 @@ def watching(*, rollback=True, enable=True, names=("busy",), minutes=None):
 
 def turn(here, value):
     here.must(
-        alarms.set_state(alarms.find(here.truth, "busy"), AlarmState(value=value, since=here.now), here.now)
+        alarms.set_state(alarms.find(here.state, "busy"), AlarmState(value=value, since=here.now), here.now)
     )
     here.run(1)
 
@@ -56,7 +56,7 @@ def test_an_alarm_rolls_a_deployment_back_and_the_rollback_is_not_watched(is_bak
     turn(here, StateValue.ALARM)
     assert here.state_of(second) is RolloutState.FAILED and here.service().primary.id == first
     assert f"(service web) (deployment {second}) deployment failed: alarm detected: busy." in here.events()
-    assert "circuit breaker" not in repr(here.truth.service(CLUSTER, "web").rollout)
+    assert "circuit breaker" not in repr(here.state.service(CLUSTER, "web").rollout)
     here.run_until(here.steady, SOON_S)
     assert len(here.running(deployment=first)) == 2 and here.state_of(first) is RolloutState.COMPLETED
     assert not any("ignores" in event for event in here.events())
@@ -88,7 +88,7 @@ def test_it_completes_after_its_bake_time_and_a_later_alarm_does_nothing(minutes
     second = release(here)
     turn(here, StateValue.OK)
     here.later(
-        max(0, bake_s - 10), lambda: here.must(alarms.confirm(alarms.find(here.truth, "busy"), here.now))
+        max(0, bake_s - 10), lambda: here.must(alarms.confirm(alarms.find(here.state, "busy"), here.now))
     )
     here.crash(0)
     assert here.run_until(here.steady, 200) == pytest.approx(bake_s, abs=3)
@@ -124,7 +124,7 @@ def test_a_change_of_state_wakes_only_services_that_watch_alarms():
     here.create("other")
     controller, changed = ServiceController(), keys.parse(Kind.ALARM_STATE.key("busy"))
     assert changed.kind in controller.kinds
-    assert controller.keys_for(Context(here.truth, here.now, here.rng), changed) == [(CLUSTER, "web")]
+    assert controller.keys_for(Context(here.state, here.now, here.rng), changed) == [(CLUSTER, "web")]
 
 
 @pytest.mark.parametrize(
@@ -136,10 +136,10 @@ def test_a_composite_alarm_bakes_as_its_children_and_decides_when_it_has_caught_
     second = release(here)
     turn(here, StateValue.ALARM)
     here.run(2 * BAKE_S)
-    assert list(awaited(here.truth)) == ["busy"]
-    here.must(alarms.confirm(alarms.find(here.truth, "busy"), here.now))
+    assert list(awaited(here.state)) == ["busy"]
+    here.must(alarms.confirm(alarms.find(here.state, "busy"), here.now))
     here.run(BAKE_S)
     assert here.state_of(second) is RolloutState.IN_PROGRESS
-    here.must(dict(composites.changes(here.truth, here.now))["bad"])
+    here.must(dict(composites.changes(here.state, here.now))["bad"])
     here.run(BAKE_S)
     assert here.state_of(second) is outcome

@@ -28,7 +28,7 @@ def just_running(desired: int, *, machines: int = 1, **options) -> tuple[Service
 
 def lose_one(here: ServiceWorld, deployment: str) -> str:
     lost = here.running(deployment=deployment)[0].id
-    here.report(lost, LastStatus.STOPPED)
+    here.report_status(lost, LastStatus.STOPPED)
     return lost
 
 
@@ -159,5 +159,5 @@ def test_the_last_good_releases_are_remembered_once_each():
         for _restart in range(2):
             here.update(definition=definition)
             here.run(20) if revision == 7 else here.run_until(here.steady, 200)
-    retired = here.truth.service(here.cluster, "web").rollout.retired
+    retired = here.state.service(here.cluster, "web").rollout.retired
     assert [one.task_definition for one in retired] == ["web:8", "web:6", "web:5", "web:4", "web:3"]

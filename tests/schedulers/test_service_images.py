@@ -26,7 +26,7 @@ def moving_tag(seed: int = 0, attributes=DOCKER) -> ServiceWorld:
 
 def digests(here: ServiceWorld, deployment: str = "") -> set[str]:
     """Return the digests of all tasks that ever ran."""
-    tasks = (view for view in here.truth.tasks(here.cluster) if deployment in ("", view.task.started_by))
+    tasks = (view for view in here.state.tasks(here.cluster) if deployment in ("", view.task.started_by))
     return {each.image_digest for view in tasks if view.status for each in view.status.containers}
 
 
@@ -41,7 +41,7 @@ def test_all_tasks_run_the_first_digest_until_a_new_deployment(daemon: bool, see
     here = moving_tag(seed)
     here.create(desired=6, definition=here.define(image="app:latest"), daemon=daemon)
     here.run_until(here.steady, 60)
-    here.report(here.running()[0].id, LastStatus.STOPPED)
+    here.report_status(here.running()[0].id, LastStatus.STOPPED)
     here.update(desired=9)
     here.run(120)
     assert here.steady() and digests(here) == {"sha256:1"}
@@ -66,7 +66,7 @@ def test_a_rollback_and_what_replaces_lost_tasks_run_the_digest_that_ran() -> No
     here.doom = lambda view: None if view.task.started_by == first else 0.01
     forced = here.update(definition="web:1")
     for view in here.running():
-        here.report(view.id, LastStatus.STOPPED)
+        here.report_status(view.id, LastStatus.STOPPED)
     here.run_until(here.steady, 300)
     assert (digests(here, first), digests(here, forced)) == ({"sha256:1"}, {"sha256:2"})
 

@@ -27,12 +27,12 @@ def world_where(exits, seed=0, copies=1):
 
 
 def placed(world, definition):
-    return [it for it in world.truth.tasks(CLUSTER) if it.task.task_definition == definition]
+    return [it for it in world.state.tasks(CLUSTER) if it.task.task_definition == definition]
 
 
 def health(world, name="web"):
-    view = world.truth.service(CLUSTER, name)
-    return service_health(world.truth, view, view.service.desired_count)
+    view = world.state.service(CLUSTER, name)
+    return service_health(world.state, view, view.service.desired_count)
 
 
 def after(service, condition, **fields):
@@ -41,7 +41,7 @@ def after(service, condition, **fields):
 
 def lacks_room(world, name="web"):
     """Whether the job scheduler would hold room, or preempt others, for it."""
-    return bool(ServiceDraft(world.truth, world.truth.service(CLUSTER, name), world.now, 0.0).requests)
+    return bool(ServiceDraft(world.state, world.state.service(CLUSTER, name), world.now, 0.0).requests)
 
 
 @pytest.mark.slow
@@ -95,7 +95,7 @@ def test_it_runs_again_in_a_new_deployment_when_scaled_up_and_without_the_rule()
         world.run(100)
         counts.append(len(placed(world, "web:1")))
     assert counts == [1, 2, 2, 4]
-    world.doom, view = lambda _view: None, world.truth.service(CLUSTER, "web")
+    world.doom, view = lambda _view: None, world.state.service(CLUSTER, "web")
     always = replace(view.service, restart=None)
     world.must(offers.change_service(CLUSTER, view.service, always, view.desired.revision))
     world.run_until(lambda: len(world.running()) == 2, 30)
@@ -157,7 +157,7 @@ def test_each_condition_orders_the_start():
     world.create("seed", desired=1, restart=NEVER, starts_after=after("db", Condition.HEALTHY))
     world.create("agent", daemon=True, starts_after=after("db", Condition.STARTED))
     world.run(5)
-    assert not world.truth.tasks(CLUSTER) and not lacks_room(world)
+    assert not world.state.tasks(CLUSTER) and not lacks_room(world)
     world.create("db", desired=2, definition=world.define("db", checked=True))
     world.run_until(lambda: placed(world, "agent:1"), 30)
     assert len(world.running("db")) == 2
@@ -181,7 +181,7 @@ def test_a_replacement_does_not_wait_but_a_new_deployment_does_and_stops_nothing
     world.update(definition=world.define())
     world.run(1000)
     assert len(world.running()) == len(placed(world, "web:1")) == 2 and not placed(world, "web:2")
-    wait = awaited(world.truth, world.truth.service(CLUSTER, "web"))
+    wait = awaited(world.state, world.state.service(CLUSTER, "web"))
     assert wait == ("waits for service seed to succeed, but it exited with code 7", True)
 
 
@@ -197,7 +197,7 @@ def test_a_replica_that_has_succeeded_is_not_made_up_for_by_the_release_before()
     world = world_where({"web:1": (None, [0]), "web:2": (0.1, [1] * 99)})
     world.create(desired=3, restart=ON_FAILURE)
     world.run_until(world.steady, 60)
-    world.report(world.running()[0].id, LastStatus.STOPPED)
+    world.report_status(world.running()[0].id, LastStatus.STOPPED)
     world.run(10)
     world.update(definition=world.define())
     world.run(1000)
@@ -210,4 +210,4 @@ def test_a_release_that_exited_with_an_error_is_none_to_roll_back_to():
     world.run(200)
     world.update(definition=world.define())
     world.run_until(lambda: world.running() and world.steady(), 60)
-    assert world.truth.service(CLUSTER, "web").rollout.retired == ()
+    assert world.state.service(CLUSTER, "web").rollout.retired == ()

@@ -6,7 +6,7 @@ from tests.support.schedulers.services import SOON_S, world
 
 
 def history(here):
-    view = here.truth.service(CLUSTER, "web")
+    view = here.state.service(CLUSTER, "web")
     return outcomes(view.service.deployments, view.rollout.deployment, view.rollout.outcomes)
 
 

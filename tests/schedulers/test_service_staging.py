@@ -22,7 +22,7 @@ from tests.schedulers.service_world import CLUSTER, ServiceWorld
 
 
 def view(world):
-    return world.truth.service(CLUSTER, "web")
+    return world.state.service(CLUSTER, "web")
 
 
 def staged(seed=0, **staging):
@@ -177,7 +177,7 @@ def test_an_outage_does_not_count_towards_a_steps_time(outage_s):
     world, *_ = staged(shares=(100,), step_s=100.0, bake_s=100.0)
     now = until_share(world, 100) + 120
     step = reconcile(
-        world.truth,
+        world.state,
         CLUSTER,
         "web",
         lost=lambda _instance: False,

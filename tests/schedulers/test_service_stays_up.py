@@ -32,9 +32,9 @@ def least_running(here: ServiceWorld, seconds: float, name: str = "web") -> int:
     """Run for a while; return the fewest tasks that ran at any moment."""
     least, end = len(here.running(name)), here.time + seconds
     while here.time < end:
-        before = here.truth.revision
+        before = here.state.revision
         here.run(0.25)
-        if here.truth.revision != before:
+        if here.state.revision != before:
             least = min(least, len(here.running(name)))
     return least
 
@@ -193,7 +193,7 @@ def test_the_grace_period_holds_for_health_checks() -> None:
         here.well = lambda view: here.now > (view.status.started_at or 0) + 25 if view.status else None  # noqa: B023
         here.create(desired=2, definition=here.define(checked=True), health_grace_s=grace)
         here.run(24)
-        assert (len(here.truth.tasks(CLUSTER, group="service:web")) > 2) == restarts
+        assert (len(here.state.tasks(CLUSTER, group="service:web")) > 2) == restarts
         here.run_until(here.steady, 120)
     here = world()
     here.well = lambda _view: False
@@ -220,7 +220,7 @@ def test_what_is_lost_while_a_bad_release_is_tried_is_made_up_for_from_the_last_
     elif how == "drained":
         here.set_status(victim.instance, InstanceStatus.DRAINING)
     elif how == "dead":
-        here.report(victim.id, LastStatus.STOPPED)
+        here.report_status(victim.id, LastStatus.STOPPED)
     elif how == "ill":
         here.well = lambda view: view.id != victim.id
     else:
@@ -242,7 +242,7 @@ def test_what_is_lost_while_a_bad_release_is_tried_is_made_up_for_from_the_last_
     assert len(good()) == wanted
     started = [
         view
-        for view in here.truth.tasks(CLUSTER, group="service:web")
+        for view in here.state.tasks(CLUSTER, group="service:web")
         if view.task.task_definition == "web:1"
     ]
     assert len(started) <= 10, "what was started in place of others was stopped again"
@@ -297,7 +297,7 @@ def test_a_release_that_fails_without_rollback_keeps_what_runs_and_what_is_lost_
     second = here.update(definition=here.define())
     here.run_until(lambda: here.state_of(second) is RolloutState.FAILED, 120)
     for _ in range(4):
-        here.report(here.running()[0].id, LastStatus.STOPPED)
+        here.report_status(here.running()[0].id, LastStatus.STOPPED)
         here.run(60)
         assert [view.task.task_definition for view in here.running()] == ["web:1"] * 4
 
@@ -354,7 +354,7 @@ def test_a_bad_release_of_a_daemon_takes_one_instance() -> None:
     here.update("dd", definition=here.define("dd"))
     assert least_running(here, 60, "dd") >= 3
     # Another is lost, and an instance joins: both get what is known to run.
-    here.report(
+    here.report_status(
         next(v for v in here.running("dd") if v.task.task_definition == "dd:1").id, LastStatus.STOPPED
     )
     here.add_instance("i9")
@@ -431,7 +431,7 @@ def test_a_healthy_task_resets_the_count_of_failures_unless_told_otherwise(reset
     second = here.update(definition=here.define(checked=True))
     here.run_until(lambda: here.failures.get(second) == 2, 10)
     here.run(20)
-    view = here.truth.service(CLUSTER, "web")
+    view = here.state.service(CLUSTER, "web")
     known = view.rollout.deployment(second) if view else None
     assert known is not None and known.rollout_state is RolloutState.IN_PROGRESS
     assert known.failed_tasks == (2 if resets is False else 0)

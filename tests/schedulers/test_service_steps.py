@@ -265,9 +265,9 @@ def test_what_has_no_room_waits_for_it_and_says_why_once() -> None:
     assert len(here.running()) == 2
     unable = [event for event in here.events() if "was unable to place a task because" in event]
     assert len(unable) == 1, unable
-    revisions = here.truth.revision
+    revisions = here.state.revision
     here.run(60)
-    assert here.truth.revision == revisions, "nothing is written while nothing changes"
+    assert here.state.revision == revisions, "nothing is written while nothing changes"
     here.add_instance("i9")
     here.run_until(here.steady, SOON_S)
 
@@ -331,7 +331,7 @@ def test_a_lost_instances_tasks_are_replaced_after_the_grace_period_and_not_befo
     lost = next(event for event in here.events() if f"container instance {victim} is gone" in event)
     assert f"has lost {len(there)} tasks" in lost
     for task in there:
-        view = here.truth.task(CLUSTER, task)
+        view = here.state.task(CLUSTER, task)
         assert view is not None and view.task.desired_status == "STOPPED"
         assert view.task.stopped_reason == f"Container instance {victim} is gone"
     # Its agent comes back, and stops them: nothing else changes.
@@ -339,8 +339,8 @@ def test_a_lost_instances_tasks_are_replaced_after_the_grace_period_and_not_befo
     tasks = {view.id for view in here.tasks()}
     here.run(SOON_S)
     assert {view.id for view in here.tasks()} == tasks
-    assert all(view.stopped for view in here.truth.tasks(CLUSTER, instance=victim))
-    assert here.truth.claimed(CLUSTER, victim).cpu == 0
+    assert all(view.stopped for view in here.state.tasks(CLUSTER, instance=victim))
+    assert here.state.claimed(CLUSTER, victim).cpu == 0
 
 
 def test_an_agent_that_comes_back_in_time_changes_nothing() -> None:
@@ -419,7 +419,7 @@ def test_daemons_are_looked_at_when_a_draining_instance_has_one_task_less() -> N
     here.set_status("i0", InstanceStatus.DRAINING)
     [task] = [view for view in here.running("web") if view.instance == "i0"]
     due = concerned(
-        ServiceController(), Context(here.truth, 0.0, here.rng), [keys.status(CLUSTER, "i0", task.id)]
+        ServiceController(), Context(here.state, 0.0, here.rng), [keys.status(CLUSTER, "i0", task.id)]
     )
     assert due == [(CLUSTER, "watch"), (CLUSTER, "web")]
 
@@ -439,7 +439,7 @@ def test_a_large_service_fits_into_the_journals_offers_whatever_becomes_of_it() 
 def test_reports_gather_only_while_many_tasks_are_starting() -> None:
     def pause_s() -> float:
         return (
-            ServiceController().reconcile(Context(here.truth, here.now, here.rng), (CLUSTER, "web")).pause_s
+            ServiceController().reconcile(Context(here.state, here.now, here.rng), (CLUSTER, "web")).pause_s
         )
 
     here = world(2, zones="", cpu=60_000, memory=60_000)
@@ -471,7 +471,7 @@ def test_tasks_that_keep_failing_are_retried_with_growing_delay() -> None:
     starts_at = [step.now for step in here.steps if step.starts]
     gaps = [later - earlier for earlier, later in pairwise(starts_at)]
     assert len(gaps) >= 5 and gaps[-1] > 4 * gaps[1], gaps
-    view = here.truth.service(CLUSTER, "web")
+    view = here.state.service(CLUSTER, "web")
     assert view is not None
     known = view.rollout.deployment(deployment)
     assert known is not None and known.failed_tasks == here.failures[deployment] >= 6
@@ -486,7 +486,7 @@ def test_a_task_that_ran_long_enough_is_replaced_at_once() -> None:
     deployment = here.create(desired=2)
     here.run(1000)
     assert here.failures[deployment] > 10
-    view = here.truth.service(CLUSTER, "web")
+    view = here.state.service(CLUSTER, "web")
     known = view.rollout.deployment(deployment) if view else None
     assert known is not None and known.failed_tasks == 0
 
@@ -498,13 +498,13 @@ def test_a_task_that_a_person_stops_is_replaced_and_is_no_failure() -> None:
     victim = here.running()[0]
     stop_by_hand(here, victim.id)
     here.run_until(lambda: victim.id not in {v.id for v in here.tasks()} and here.steady(), SOON_S)
-    view = here.truth.service(CLUSTER, "web")
+    view = here.state.service(CLUSTER, "web")
     known = view.rollout.deployment(deployment) if view else None
     assert known is not None and known.failed_tasks == 0
 
 
 def stop_by_hand(here: ServiceWorld, task: str) -> None:
-    view = here.truth.task(CLUSTER, task)
+    view = here.state.task(CLUSTER, task)
     assert view is not None and view.desired is not None
     here.must(
         offers.stop(
@@ -528,7 +528,7 @@ def test_an_unhealthy_task_is_replaced_and_counts_as_a_failure() -> None:
     here.report_health(sick, HealthStatus.UNHEALTHY)
     here.run_until(lambda: sick not in {v.id for v in here.tasks()} and len(here.running()) == 2, SOON_S)
     assert f"(service web) (task {sick}) failed container health checks." in here.events()
-    view = here.truth.service(CLUSTER, "web")
+    view = here.state.service(CLUSTER, "web")
     known = view.rollout.deployment(deployment) if view else None
     assert known is not None and known.failed_tasks == 1
 
@@ -602,7 +602,7 @@ def test_a_daemon_runs_once_on_every_instance_also_on_new_ones() -> None:
 def test_a_daemon_stops_no_task_on_instances_that_were_not_checked(monkeypatch) -> None:
     here = world(3)
     here.create("dd", daemon=True)
-    view = here.truth.service(CLUSTER, "dd")
+    view = here.state.service(CLUSTER, "dd")
     assert view is not None and view.desired is not None
     zones = PlacementConstraint(
         type=ConstraintType.MEMBER_OF, expression="attribute:ecs.availability-zone =~ '.'"
@@ -632,7 +632,7 @@ def test_a_daemon_leaves_a_draining_instance_last() -> None:
     last = [
         view.status.stopped_at
         for service in ("web", "dd")
-        for view in here.truth.tasks(
+        for view in here.state.tasks(
             CLUSTER, instance="i0", group=f"service:{service}", last=LastStatus.STOPPED
         )
         if view.status and view.status.stopped_at

@@ -80,13 +80,13 @@ def storm(seed: int, here: ServiceWorld | None = None) -> ServiceWorld:
     for name, instance in sorted(here.instances.items()):
         if not instance.up:
             here.connect(name)
-        view = here.truth.instance(CLUSTER, name)
+        view = here.state.instance(CLUSTER, name)
         if view is not None and view.status is InstanceStatus.DRAINING:
             here.set_status(name, InstanceStatus.ACTIVE)
     here.add_instance("spare", cpu=5000, memory=5000)
     if here.state_of(here.service().deployments[0].id) is RolloutState.FAILED:
         here.update(definition=here.define(checked=checked))
-    everywhere = sum(v.status is InstanceStatus.ACTIVE for v in here.truth.instances(CLUSTER))
+    everywhere = sum(v.status is InstanceStatus.ACTIVE for v in here.state.instances(CLUSTER))
     here.run_until(
         lambda: here.steady("web") and here.steady("dd") and len(here.running("dd")) == everywhere, CALM_S
     )
@@ -109,7 +109,7 @@ def _act(here: ServiceWorld, rng: random.Random, checked: bool) -> None:
                     rng.uniform(1, 60), lambda: None if here.instances[name].up else here.connect(name)
                 )
         case 4:
-            view = here.truth.instance(CLUSTER, name)
+            view = here.state.instance(CLUSTER, name)
             drains = view is not None and view.status is InstanceStatus.DRAINING
             here.set_status(name, InstanceStatus.ACTIVE if drains else InstanceStatus.DRAINING)
         case 5:
@@ -127,20 +127,20 @@ def test_bounds_hold_in_any_storm_and_calm_makes_every_service_steady(seed: int)
     running = here.running("web")
     assert len(running) == here.service().desired_count
     per_instance = Counter(view.instance for view in here.running("dd"))
-    active = [i.id for i in here.truth.instances(CLUSTER) if i.status is InstanceStatus.ACTIVE]
+    active = [i.id for i in here.state.instances(CLUSTER) if i.status is InstanceStatus.ACTIVE]
     assert per_instance == Counter(active)
     # The journal's own books: what is claimed is what tasks hold, on every instance.
-    for view in here.truth.instances(CLUSTER):
+    for view in here.state.instances(CLUSTER):
         assert view.registration is not None and view.capacity is not None
-        held = here.truth.claimed(CLUSTER, view.id)
+        held = here.state.claimed(CLUSTER, view.id)
         assert held.cpu + view.capacity.record.cpu == view.registration.record.cpu
         assert view.capacity.record.cpu >= 0
     # Calm is calm: once the last doomed task has died and was replaced, nobody writes any more.
     here.run(95)
     here.run_until(lambda: here.steady("web") and here.steady("dd"), CALM_S)
-    revision = here.truth.revision
+    revision = here.state.revision
     here.run(300 if seed % 5 == 0 else 30)
-    assert here.truth.revision == revision
+    assert here.state.revision == revision
 
 
 @pytest.mark.parametrize("seed", [0, long(1)])
@@ -154,7 +154,7 @@ def test_failures_are_counted_once_whoever_counts_them(seed) -> None:
         here.run(10)
         here.crash(here.rng.randrange(3))
     here.run(60)
-    view = here.truth.service(CLUSTER, "web")
+    view = here.state.service(CLUSTER, "web")
     known = view.rollout.deployment(deployment) if view else None
     assert known is not None and known.failed_tasks == here.failures[deployment] > 6
 
@@ -271,6 +271,6 @@ def test_planted_forgetful_counting_never_breaks_the_circuit(monkeypatch: pytest
     here.doom = lambda _view: next(fails, None)
     deployment = here.create(desired=2)
     here.run(bounds.SHORT_RUN_S)
-    view = here.truth.service(CLUSTER, "web")
+    view = here.state.service(CLUSTER, "web")
     known = view.rollout.deployment(deployment) if view else None
     assert known is not None and known.failed_tasks > here.failures[deployment] == 1

@@ -26,7 +26,7 @@ def storm(seed):
             case 2 if running:
                 here.stop_task(running[-1])
             case 3 if running:
-                here.report(rng.choice(running).id, LastStatus.STOPPED)
+                here.report_status(rng.choice(running).id, LastStatus.STOPPED)
             case 4:
                 here.set_status("i0", rng.choice([InstanceStatus.DRAINING, InstanceStatus.ACTIVE]))
             case _:
@@ -49,7 +49,7 @@ def test_nothing_is_lost_in_a_storm_and_calm_leaves_only_what_runs(seed):
     here = storm(seed)
     for name, proxy in here.proxies.items():
         assert {slot.address for slot in proxy.slots if slot.is_open} == here.listening.keys()
-        assert len(here.truth.holds[name]) == here.service().desired_count
+        assert len(here.state.holds[name]) == here.service().desired_count
 
 
 def test_registration_and_draining_are_told_once_whoever_stops_a_task():
@@ -88,9 +88,9 @@ def test_a_deployment_waits_while_only_the_haproxies_of_dead_balancers_serve():
     here.run(3 * DELAY_S)
     assert len(here.running()) == 6
     here.set_alive("a", True)
-    assert not isinstance(here.offer(next(releases(here.truth, "a"))), int), "a living one is not forgotten"
+    assert not isinstance(here.offer(next(releases(here.state, "a"))), int), "a living one is not forgotten"
     here.proxies["b"].slots = []
-    here.must(next(releases(here.truth, "b")))
+    here.must(next(releases(here.state, "b")))
     assert here.run_until(here.steady, 60) < DELAY_S
 
 

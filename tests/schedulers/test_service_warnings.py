@@ -31,12 +31,12 @@ def listen(group="web", name="l"):
 
 
 def warnings(world):
-    return world.truth.service(CLUSTER, "web").rollout.warnings
+    return world.state.service(CLUSTER, "web").rollout.warnings
 
 
 def test_a_change_wakes_only_the_services_that_it_concerns():
     world, controller = ServiceWorld(), ServiceController()
-    context = Context(world.truth, world.now, world.rng)
+    context = Context(world.state, world.now, world.rng)
     balanced(world)
     balanced(world, "other")
     world.must(listen())

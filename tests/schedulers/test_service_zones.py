@@ -95,14 +95,14 @@ def test_a_zone_in_which_tasks_do_not_run_costs_no_task_and_is_tried_seldom(faul
     if fault == "fails":
         world.doom = lambda view: 0 if view.instance == "b1" else None
     else:
-        report = world.report
-        world.report = lambda task, last: (last == "STOPPED" or task in first) and report(task, last)
+        report = world.report_status
+        world.report_status = lambda task, last: (last == "STOPPED" or task in first) and report(task, last)
     world.add_instance("b1", zone="b")
     world.run_until(lambda: any("could not move" in it for it in world.events()), zones.MOVE_S_MAX + 100)
     world.run(zones.PAUSE_S - 1)
     assert {view.id for view in world.tasks()} == first and started(world) == 3
     world.doom = lambda _view: None
-    vars(world).pop("report", None)
+    vars(world).pop("report_status", None)
     world.run(60)
     assert world.steady() and spread(world) == {"a": 1, "b": 1}
 
@@ -123,7 +123,7 @@ def test_busy_tasks_move_only_once_they_are_idle():
 @pytest.mark.parametrize("seed", in_ci(2, range(4)))
 def test_a_scale_in_during_a_move_is_no_failure_of_the_zone(seed):
     world = crowded(seed)
-    world.report = lambda _task, _last: None
+    world.report_status = lambda _task, _last: None
     world.add_instance("b1", zone="b")
     world.run_until(lambda: started(world) == 9, 100)
     world.least = 5

@@ -37,15 +37,15 @@ def with_data(seed: int = 0, name: str = NAME, project: str = "shop") -> tuple[W
     [home] = world.used()
     inventory = VolumeInventory(volumes={name: VolumeCopy(id="1")}, of_images={"shop-db": (name,)})
     world.must(
-        offers.put_inventory(CLUSTER, home, inventory, world.truth.inventories(CLUSTER)[home].revision)
+        offers.put_inventory(CLUSTER, home, inventory, world.state.inventories(CLUSTER)[home].revision)
     )
     return world, home
 
 
 def kept(world: World) -> set[str]:
-    view = world.truth.service(CLUSTER, "web")
+    view = world.state.service(CLUSTER, "web")
     assert view is not None
-    return {each.name for each in volumes_of_service(world.truth, view)}
+    return {each.name for each in volumes_of_service(world.state, view)}
 
 
 @pytest.mark.parametrize("seed", in_ci(1, range(3)))
@@ -61,7 +61,7 @@ def test_releases_stay_with_the_data_and_never_overlap(seed: int) -> None:
         world.run_until(lambda: world.running(deployment=release), 120)  # noqa: B023
         world.has(home)  # from now on the volume's record is enough
     assert world.used() == {home}
-    assert {view.task.image_volumes_of for view in world.truth.tasks(CLUSTER)} == {"shop"}
+    assert {view.task.image_volumes_of for view in world.state.tasks(CLUSTER)} == {"shop"}
 
 
 @pytest.mark.parametrize("seed", in_ci(1, range(3)))
@@ -98,11 +98,11 @@ def test_a_tenant_gets_no_name_that_could_be_another_teams(
     other: str, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world, _ = with_data()
-    view = world.truth.service(CLUSTER, "web")
+    view = world.state.service(CLUSTER, "web")
     assert view is not None
-    monkeypatch.setattr(type(world.truth), "shares", lambda *_: {"shop": None, other: None})
+    monkeypatch.setattr(type(world.state), "shares", lambda *_: {"shop": None, other: None})
     service = replace(view.service, team="shop", confined=True)
-    assert keeping_project(world.truth, CLUSTER, service, PLAIN) == expected
+    assert keeping_project(world.state, CLUSTER, service, PLAIN) == expected
 
 
 VPN = ContainerDefinition(name="vpn", image="vpn", memory=100)
@@ -113,7 +113,7 @@ def volumes_in(world: World, *containers: ContainerDefinition) -> dict[str, str]
     defined = TaskDefinition(
         family=f"shop-{containers[0].name}", revision=1, container_definitions=containers
     )
-    volumes = pinned_volumes(with_kept_volumes(world.truth, CLUSTER, "shop", defined))
+    volumes = pinned_volumes(with_kept_volumes(world.state, CLUSTER, "shop", defined))
     return {each.name: home_of(each, "a").family for each in volumes}
 
 
@@ -138,7 +138,7 @@ def test_they_are_found_without_a_look_at_all_volumes_and_instances(monkeypatch:
     world, home = with_data()
     with monkeypatch.context() as patch:
         for listing in ("volumes", "inventories"):
-            patch.delattr(type(world.truth), listing)
+            patch.delattr(type(world.state), listing)
         assert NAME in volumes_in(world, DB)
     world.has(home)
     assert not volumes_in(world, DB)

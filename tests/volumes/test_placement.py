@@ -47,7 +47,7 @@ class World(ServiceWorld):
         super().__init__(seed, copies=copies)
         for name in "abc":
             self.add_instance(name)
-            view = self.truth.instance(CLUSTER, name)
+            view = self.state.instance(CLUSTER, name)
             assert view is not None and view.registration is not None
             docker = InstanceSettings(attributes=(Attribute(name="runtime", value="docker"),))
             at = view.registration.revision
@@ -56,12 +56,12 @@ class World(ServiceWorld):
                 self.has(name)
 
     def has(self, instance: str, *names: str, store: str = "", missing: bool = False) -> None:
-        at = self.truth.inventories(CLUSTER).get(instance)
+        at = self.state.inventories(CLUSTER).get(instance)
         inventory = VolumeInventory(store=store, volumes={n: VolumeCopy(missing=missing) for n in names})
         self.must(offers.put_inventory(CLUSTER, instance, inventory, at.revision if at else Revision(0)))
 
     def register(self, defined: TaskDefinition) -> str:
-        defined = replace(defined, revision=len(self.truth.family(defined.family)) + 1)
+        defined = replace(defined, revision=len(self.state.family(defined.family)) + 1)
         self.must(offers.register_task_definition(defined))
         return defined.name
 
@@ -72,25 +72,25 @@ class World(ServiceWorld):
         self.run_until(self.steady, 120)
 
     def pin(self, instance: str, name: str = DATA, **fields) -> None:
-        at = self.truth.volume(CLUSTER, name)
+        at = self.state.volume(CLUSTER, name)
         home = VolumeHome(name=name, instance=instance, **fields)
         self.must(offers.put_volume(CLUSTER, home, at.revision if at else Revision(0)))
 
     @property
     def home(self) -> str:
-        at = self.truth.volume(CLUSTER, DATA)
+        at = self.state.volume(CLUSTER, DATA)
         return at.record.instance if at else ""
 
     def used(self) -> set[str]:
         """Return every instance that ever got a task."""
-        return {view.instance for view in self.truth.tasks(CLUSTER)}
+        return {view.instance for view in self.state.tasks(CLUSTER)}
 
     def says(self, words: str) -> bool:
         return any("unable to place" in event and words in event for event in self.events())
 
     def placing(self, defined: TaskDefinition, seed: int, count: int = 1) -> tuple[set[str], Offer]:
         request = Request(cluster=CLUSTER, need=need_of(defined), count=count)
-        plan, task = place(self.truth, request, random.Random(seed)), task_of(defined, created_at=0)
+        plan, task = place(self.state, request, random.Random(seed)), task_of(defined, created_at=0)
         placed = [
             offers.place(CLUSTER, on, f"t{seed}-{n}", task, at=plan.at)
             for n, on in enumerate(plan.placements)
@@ -147,8 +147,8 @@ def test_queued_runs_of_one_round_agree_on_a_home() -> None:
     name = world.register(definition())
     for number in range(6):
         world.must(offers.enqueue(CLUSTER, f"run{number}", QueuedRun(task_definition=name, count=1)))
-    while world.truth.queue(CLUSTER):
-        given = list(offers_of(JobController(), Context(world.truth, world.now, world.rng)))
+    while world.state.queue(CLUSTER):
+        given = list(offers_of(JobController(), Context(world.state, world.now, world.rng)))
         assert given
         for one in given:
             world.offer(one)
@@ -182,7 +182,7 @@ def test_a_task_that_was_given_up_stops_before_its_successor_starts() -> None:
     world.update(desired=1)
     world.connect(home)
     world.run_until(world.tasks, 120)
-    assert world.truth.counts(CLUSTER).live == 1
+    assert world.state.counts(CLUSTER).live == 1
 
 
 def test_a_deregistered_machine_is_not_replaced_by_an_empty_volume() -> None:
@@ -194,12 +194,12 @@ def test_a_deregistered_machine_is_not_replaced_by_an_empty_volume() -> None:
     world.set_status(home, InstanceStatus.INACTIVE)
     world.run(3 * GRACE_S)
     assert world.used() == {home} and world.says("deregistered")
-    view = world.truth.instance(CLUSTER, home)
+    view = world.state.instance(CLUSTER, home)
     assert view is not None and view.registration is not None
     at = view.registration
-    world.must(offers.forget_instance(CLUSTER, home, at.record, at.revision, at=world.truth.revision))
+    world.must(offers.forget_instance(CLUSTER, home, at.record, at.revision, at=world.state.revision))
     world.run(GRACE_S)
-    assert world.used() == {home} == {world.home} and home not in world.truth.inventories(CLUSTER)
+    assert world.used() == {home} == {world.home} and home not in world.state.inventories(CLUSTER)
 
 
 def test_draining_keeps_the_task_running_even_through_a_release() -> None:
@@ -252,7 +252,7 @@ def test_what_does_not_ask_is_placed_as_before(defined: TaskDefinition, daemon: 
     world = World()
     world.serve(defined, desired=3, daemon=daemon)
     world.run(60)
-    assert world.used() == set("abc") and not world.truth.volumes(CLUSTER)
+    assert world.used() == set("abc") and not world.state.volumes(CLUSTER)
 
 
 def test_a_running_service_of_the_earlier_release_is_pinned_once_all_agents_have_reported() -> None:
@@ -260,10 +260,10 @@ def test_a_running_service_of_the_earlier_release_is_pinned_once_all_agents_have
     world.has("b", DATA)
     world.serve(definition(None))
     world.settle()
-    assert world.used() == {"b"} and not world.truth.volumes(CLUSTER)
+    assert world.used() == {"b"} and not world.state.volumes(CLUSTER)
     world.has("c")
     world.run(5)
-    assert world.home == "b" and len(world.truth.tasks(CLUSTER)) == 1
+    assert world.home == "b" and len(world.state.tasks(CLUSTER)) == 1
 
 
 def test_a_volume_that_an_old_agent_may_have_is_waited_for_and_a_new_one_is_not() -> None:
@@ -280,7 +280,7 @@ def test_a_volume_that_an_old_agent_may_have_is_waited_for_and_a_new_one_is_not(
 def test_the_task_of_an_old_agent_shows_where_a_volume_is() -> None:
     world, defined = World(old="abc"), definition(None)
     name = world.register(defined)
-    world.must(offers.place(CLUSTER, "b", "t", task_of(defined, created_at=0), at=world.truth.revision))
+    world.must(offers.place(CLUSTER, "b", "t", task_of(defined, created_at=0), at=world.state.revision))
     world.create(definition=name, desired=1)
     world.settle()
     assert world.used() == {"b"}
@@ -319,7 +319,7 @@ def test_a_dry_run_says_why_a_volume_cannot_be_mounted(fields, missing: bool, wo
     world = World()
     world.has("a", DATA, missing=missing)
     world.pin("a", **fields)
-    done = dry_run(world.truth, Request(cluster=CLUSTER, need=need_of(definition())), random.Random(0))
+    done = dry_run(world.state, Request(cluster=CLUSTER, need=need_of(definition())), random.Random(0))
     assert not done.plan.placements and words in done.refusals["a"][0].reason
     assert done.refusals["b"][0].reason == f"does not have volume {DATA}, which is on instance a"
     assert not any("one more instance" in str(change) for change in done.changes)
@@ -340,24 +340,24 @@ def test_a_move_that_a_restore_undid_leads_to_the_copy_and_to_one_writer(home_is
     world.pin("b")
     world.run(60)
     assert not world.tasks() and world.says("`synod stop adopted`")
-    [task] = world.truth.tasks(CLUSTER)
+    [task] = world.state.tasks(CLUSTER)
     assert task.desired is not None
     at, code = task.desired.revision, StopCode.USER_INITIATED
     world.must(offers.stop(CLUSTER, "b", task.id, task.task, at, code=code, reason="", now=world.now))
     world.run_until(world.tasks, 120)
-    assert world.truth.counts(CLUSTER).live == 1 and world.used() == {"b"}
+    assert world.state.counts(CLUSTER).live == 1 and world.used() == {"b"}
 
 
 def test_a_task_that_was_taken_in_counts_as_a_writer_until_it_has_stopped() -> None:
     world = World()
     world.register(definition())
     world.must(offers.take_in(CLUSTER, "b", "adopted", task_of(definition(), created_at=0)))
-    [task] = world.truth.tasks(CLUSTER)
+    [task] = world.state.tasks(CLUSTER)
     at, code = task.desired.revision, StopCode.USER_INITIATED
     world.must(offers.stop(CLUSTER, "b", task.id, task.task, at, code=code, reason="", now=world.now))
-    assert taken_in_writers(world.truth, CLUSTER, DATA) == ["adopted"]
+    assert taken_in_writers(world.state, CLUSTER, DATA) == ["adopted"]
     world.disconnect("b")
-    assert taken_in_writers(world.truth, CLUSTER, DATA) == []
+    assert taken_in_writers(world.state, CLUSTER, DATA) == []
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
@@ -373,8 +373,8 @@ def test_a_service_waits_while_the_record_of_its_task_is_invalid(record: str, is
     )
     if is_deleted:
         world.delete()
-    world.truth.apply(NaiveCommit(world.truth.revision + 1, (NaiveChange(key, b"\xc1"),)))
-    step = reconcile(world.truth, CLUSTER, "web", lost=lambda _: False, now=world.now, rng=random.Random(0))
+    world.state.apply(NaiveCommit(world.state.revision + 1, (NaiveChange(key, b"\xc1"),)))
+    step = reconcile(world.state, CLUSTER, "web", lost=lambda _: False, now=world.now, rng=random.Random(0))
     assert not step.starts and step.service.status is not ServiceStatus.INACTIVE
     assert is_deleted or "may still use its volumes" in step.why
 
@@ -437,7 +437,7 @@ def test_an_anonymous_volume_goes_where_its_predecessor_ran_and_stays_through_a_
 def test_no_task_is_placed_while_the_predecessor_of_its_volume_runs() -> None:
     world, _ = with_own_volume()
     [task], need = world.tasks(), need_of(definition(name="kept", labels=KEPT))
-    done = dry_run(world.truth, Request(cluster=CLUSTER, need=need), random.Random(0))
+    done = dry_run(world.state, Request(cluster=CLUSTER, need=need), random.Random(0))
     assert (
         not done.plan.placements
         and f"still runs task {task.id[:8]}" in done.refusals[task.instance][0].reason

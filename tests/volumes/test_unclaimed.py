@@ -24,7 +24,7 @@ def world_with(runtimes: str, **volumes: VolumeCopy) -> World:
     settings = InstanceSettings(
         attributes=attributes({"runtime": runtimes.split(",")[0], "synod.runtimes": runtimes})
     )
-    for view in list(world.truth.instances(CLUSTER)):
+    for view in list(world.state.instances(CLUSTER)):
         assert view.settings is not None and view.registration is not None
         at = view.registration.revision
         world.must(
@@ -32,7 +32,7 @@ def world_with(runtimes: str, **volumes: VolumeCopy) -> World:
         )
     for instance, copy in volumes.items():
         inventory = VolumeInventory(store=f"engine of {instance}", volumes={DATA: copy})
-        at = world.truth.inventories(CLUSTER)[instance].revision
+        at = world.state.inventories(CLUSTER)[instance].revision
         world.must(offers.put_inventory(CLUSTER, instance, inventory, at))
     return world
 
@@ -53,7 +53,7 @@ def test_it_counts_where_the_task_would_mount_it(
     runtimes: str, defined: TaskDefinition, copy: VolumeCopy, counts: bool
 ) -> None:
     [volume] = need_of(defined).volumes
-    assert locate(world_with(runtimes, b=copy).truth, CLUSTER, volume).instance == ("b" if counts else "")
+    assert locate(world_with(runtimes, b=copy).state, CLUSTER, volume).instance == ("b" if counts else "")
 
 
 def test_a_service_of_processes_starts_although_several_machines_have_one() -> None:
@@ -66,4 +66,4 @@ def test_a_service_of_processes_starts_although_several_machines_have_one() -> N
 def test_it_is_no_copy_of_a_directory_so_it_is_not_removed_with_that() -> None:
     world = world_with("docker,process", a=VolumeCopy(store="a"), b=UNCLAIMED, c=VolumeCopy())
     world.pin("a")
-    assert copies(world.truth, CLUSTER, DATA) == ["a", "c"]
+    assert copies(world.state, CLUSTER, DATA) == ["a", "c"]

@@ -52,7 +52,7 @@ def test_a_service_stops_no_task_that_it_cannot_replace(is_draining):
     world.run_until(world.steady, 200)
     service = world.service()
     filler = workload_name("", service.group, service.task_definition)
-    record = replace(world.truth.instance(world.cluster, "i5").record, filled_by=(filler,))
+    record = replace(world.state.instance(world.cluster, "i5").record, filled_by=(filler,))
     world.offer(Offer((Put(keys.instance(world.cluster, "i5"), record.pack()),)))
     world.run(2)
     for view in world.tasks() if is_draining else ():
@@ -62,4 +62,4 @@ def test_a_service_stops_no_task_that_it_cannot_replace(is_draining):
     before = {view.id for view in world.running()}
     world.run(300)
     assert {view.id for view in world.running()} == before
-    assert "filled the disk of instance i5" in str(world.truth.service(world.cluster, service.service_name))
+    assert "filled the disk of instance i5" in str(world.state.service(world.cluster, service.service_name))

@@ -13,16 +13,16 @@ def scaling_up_to(most, **fields):
     world.add_instance("a", cpu=4000, memory=4000)
     world.create(**fields)
     world.run_until(world.steady, 100)
-    view = world.truth.service(CLUSTER, "web")
-    world.must(put_scaling(world.truth, view, new_scaling(view, 0, most, world.now)))
+    view = world.state.service(CLUSTER, "web")
+    world.must(put_scaling(world.state, view, new_scaling(view, 0, most, world.now)))
     return world
 
 
 @pytest.mark.parametrize(("percent", "live"), [(200, 10), (100, 8)])
 def test_draining_tasks_count_only_against_the_maximum_of_the_highest_count(percent, live):
     world = scaling_up_to(8, desired=8, maximum=percent)
-    report = world.report
-    world.report = lambda task, last: last != "STOPPED" and report(task, last)
+    report = world.report_status
+    world.report_status = lambda task, last: last != "STOPPED" and report(task, last)
     for desired in (1, 3):
         world.update(desired=desired)
         world.run(20)
@@ -31,7 +31,7 @@ def test_draining_tasks_count_only_against_the_maximum_of_the_highest_count(perc
 
 def test_a_deployment_that_ran_out_of_machines_halfway_holds_no_scale_in():
     def holds():
-        return facts_of(world.truth, scaled(world.truth, CLUSTER, "web"), Observed()).is_deploying
+        return facts_of(world.state, scaled(world.state, CLUSTER, "web"), Observed()).is_deploying
 
     world = scaling_up_to(10, desired=3)
     deployment = world.update(definition=world.define(cpu=1500))

@@ -8,7 +8,7 @@ from cluster.state import ClusterState
 from cluster.syntax.time_zones import zone_of
 from journal.offers import Delete, Offer, Put
 from schedulers.schedule.decide import decide
-from tests.cluster.naive import NaiveJournal, Refused
+from scripts.replay.virtual import VirtualCluster
 
 CLUSTER = "c"
 JOB = TaskDefinition(
@@ -22,26 +22,25 @@ class Copy:
     def __init__(self):
         self.state, self.heard = ClusterState(), 0
 
-    def hear(self, journal, count=None):
-        for commit in journal.commits[self.heard : None if count is None else self.heard + count]:
+    def hear(self, world, count=None):
+        for commit in world.commits[self.heard : None if count is None else self.heard + count]:
             self.state.apply(commit)
             self.heard += 1
 
 
-class World:
+class World(VirtualCluster):
     def __init__(self, copies=1, **schedule):
-        self.journal = NaiveJournal()
-        self.journal.offer(offers.create_cluster(CLUSTER))
-        self.journal.offer(offers.register_task_definition(JOB))
+        super().__init__(CLUSTER, seed=0, now=0.0)
+        self.must(offers.create_cluster(CLUSTER))
+        self.must(offers.register_task_definition(JOB))
         self.copies = [Copy() for _ in range(copies)]
         self.started = []
         schedule = {"run": QueuedRun(task_definition="job", count=1), **schedule}
-        self.journal.offer(put_schedule(CLUSTER, "s", Schedule(**schedule), 0))
+        self.must(put_schedule(CLUSTER, "s", Schedule(**schedule), 0))
 
     @property
     def view(self):
-        self.copies[0].hear(self.journal)
-        return self.copies[0].state.schedule(CLUSTER, "s")
+        return self.state.schedule(CLUSTER, "s")
 
     def runs(self):
         return {name: (at.record.state, at.record.reason) for name, at in self.view.runs.items()}
@@ -54,24 +53,19 @@ class World:
         step = decide(view, copy.state, now, zone_of)
         if step.offer is None:
             return float("inf") if step.wake_at is None else step.wake_at
-        try:
-            self.journal.offer(step.offer)
-        except Refused:
-            pass
+        self.offer(step.offer)
         return None
 
     def settle(self, now):
         """Let all copies decide until there is nothing left to do; return when there is."""
         while True:
             for copy in self.copies:
-                copy.hear(self.journal)
+                copy.hear(self)
             if None not in (wakes := [self.step(copy, now) for copy in self.copies]):
                 return min(wakes)
 
     def jobs(self):
-        self.copies[0].hear(self.journal)
-        state = self.copies[0].state
-        views = (state.job(CLUSTER, name) for name in state.jobs(CLUSTER))
+        views = (self.state.job(CLUSTER, name) for name in self.state.jobs(CLUSTER))
         return sorted(views, key=lambda view: view.job.submitted_at)
 
     def queue(self):
@@ -88,7 +82,7 @@ class World:
                 status = JobStatus(
                     state=outcome, ended_at=now, reason=f"exit code {exit_code}" * bool(exit_code)
                 )
-            self.journal.offer(Offer((Put(keys.job_status(CLUSTER, name), status.pack()),)))
+            self.must(Offer((Put(keys.job_status(CLUSTER, name), status.pack()),)))
 
     def forget(self):
         """Collect the jobs whose end is recorded."""
@@ -96,4 +90,4 @@ class World:
         for view in self.jobs():
             if view.id not in open_jobs:
                 own = keys.job(CLUSTER, view.id), keys.job_status(CLUSTER, view.id)
-                self.journal.offer(Offer(tuple(map(Delete, own))))
+                self.must(Offer(tuple(map(Delete, own))))

@@ -70,7 +70,7 @@ def history(here: ServiceWorld) -> Sequence[Commit]:
     here.run_until(here.steady, 30)
     here.update(definition=here.define())
     here.run_until(here.steady, 60)
-    return here.history
+    return here.commits
 
 
 def test_valid_service_history_passes(valid_history: Sequence[Commit]) -> None:
@@ -80,9 +80,9 @@ def test_valid_service_history_passes(valid_history: Sequence[Commit]) -> None:
 def test_unexpected_task_exit_is_detected() -> None:
     world = ServiceWorld(0, cluster="default")
     history(world)
-    world.report(world.running()[0].id, LastStatus.STOPPED)
+    world.report_status(world.running()[0].id, LastStatus.STOPPED)
     with pytest.raises(Broken, match=r"\d healthy tasks of web, the minimum is 6"):
-        check_history(world.history)
+        check_history(world.commits)
 
 
 def test_task_replaced_after_its_agent_disconnected_is_reported_as_stopped_by_a_fault() -> None:
@@ -96,7 +96,7 @@ def test_task_replaced_after_its_agent_disconnected_is_reported_as_stopped_by_a_
     world.connect("i0")
     world.run(60)
     with pytest.raises(Broken, match="was stopped by a fault: Container instance i0 is gone"):
-        check_history(world.history)
+        check_history(world.commits)
 
 
 def test_placement_that_claims_no_capacity_is_detected(valid_history: Sequence[Commit]) -> None:
@@ -119,7 +119,7 @@ def test_service_above_its_maximum_task_count_is_detected() -> None:
     world.create("web", desired=2 * WEB_TASKS + 1)
     world.run_until(world.steady, 30)
     with pytest.raises(Broken, match="13 tasks of web, the maximum is 12"):
-        check_history(world.history)
+        check_history(world.commits)
 
 
 def moving(seed: int = 0) -> tuple[ServiceWorld, dict[str, str]]:
@@ -137,7 +137,7 @@ def moving(seed: int = 0) -> tuple[ServiceWorld, dict[str, str]]:
 def test_checker_accepts_and_counts_tasks_rebalanced_between_zones() -> None:
     world, _ = moving()
     world.run(60)
-    assert check_history(world.history) == 2
+    assert check_history(world.commits) == 2
 
 
 @pytest.mark.slow
@@ -152,7 +152,7 @@ def test_checker_accepts_zone_rebalancing_during_service_updates_and_agent_disco
         world.connect(away)
         world.run(rng.choice([0, 1, 5, 35]))
     world.run(60)
-    check_history(world.history)
+    check_history(world.commits)
 
 
 @pytest.mark.parametrize(
@@ -163,7 +163,7 @@ def test_unjustified_stop_for_rebalancing_is_detected(is_named: bool, problem: s
     task = next(view for view in world.running("worker") if (view.id in moves.values()) == is_named)
     world.must(stopping(task, StopCode.SERVICE_SCHEDULER_INITIATED, REASON, world.now))
     with pytest.raises(Broken, match=problem):
-        check_history(world.history)
+        check_history(world.commits)
 
 
 def test_zone_move_that_does_not_improve_balance_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -174,7 +174,7 @@ def test_zone_move_that_does_not_improve_balance_is_detected(monkeypatch: pytest
     monkeypatch.setattr(zones, "within_zones", wrong_zone)
     monkeypatch.setattr(zones, "settled_zone", lambda *_: "b")
     with pytest.raises(Broken, match="does not improve the balance"):
-        check_history(moving()[0].history)
+        check_history(moving()[0].commits)
 
 
 def test_misrouted_or_hung_request_is_detected() -> None:

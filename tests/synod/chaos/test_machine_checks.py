@@ -46,25 +46,25 @@ def rebooted():
 
 def test_checker_allows_a_task_stop_only_during_an_outage_of_the_tasks_own_machine():
     world, outage = rebooted()
-    check_history(world.history, [outage])
+    check_history(world.commits, [outage])
     for other in ({"instance": "another"}, {"began": world.now + 0.5}, {"ended": world.now - 0.5}):
         with pytest.raises(Broken, match="5 healthy tasks of web"):
-            check_history(world.history, [outage._replace(**other)])
+            check_history(world.commits, [outage._replace(**other)])
 
 
 def test_machine_outage_does_not_excuse_a_scheduler_stopping_a_task_of_a_service_below_minimum():
     world, outage = rebooted()
     world.must(stopping(world.running()[0], StopCode.SERVICE_SCHEDULER_INITIATED, REASONS[0], world.now))
     with pytest.raises(Broken, match="4 healthy tasks of web"):
-        check_history(world.history, [outage])
+        check_history(world.commits, [outage])
 
 
 def test_service_that_has_not_recovered_is_detected():
     world, _ = rebooted()
-    assert not are_services_at_full_count(world.truth)
+    assert not are_services_at_full_count(world.state)
     world.run(30)
-    assert are_services_at_full_count(world.truth) and not are_services_at_full_count(
-        world.truth, without="i0"
+    assert are_services_at_full_count(world.state) and not are_services_at_full_count(
+        world.state, without="i0"
     )
 
 
