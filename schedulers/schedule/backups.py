@@ -5,9 +5,8 @@ and that waits on the agent, which locks the volume in memory only. So whichever
 comes back.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from datetime import UTC, datetime
 from math import inf
 
 from cluster import keys, offers
@@ -18,15 +17,11 @@ from cluster.offers.tasks import stopping
 from cluster.records import InstanceStatus, RolloutState, StopCode, VolumeHome
 from cluster.records.backups import Action, BackupPlan, BackupReport, Step
 from cluster.state import ClusterState, TaskView
-from cluster.status.problems import Problem, ProblemType
 from cluster.storage import backups
+from cluster.storage.backup_times import due_after, due_at
 from cluster.storage.backups import BackupRefused, History, RunView
-from cluster.storage.repository_checks import damage
-from cluster.storage.snapshots import CLOCK_SKEW_S, shrinkage
 from cluster.storage.volumes import SHOWN, as_service_runs, copies, tasks_using
 from cluster.syntax.cron_fields import ExpressionInvalid
-from cluster.syntax.schedules import times
-from cluster.syntax.time_zones import zone_of
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
 from schedulers.job.holds import HELD_FOR_S
@@ -39,10 +34,6 @@ LOOK_AGAIN_S = 5.0
 ANSWER_S = 60.0
 """How long an agent may be away, or take to begin."""
 RETRY_S, ATTEMPTS_MAX = 300.0, 3
-LATE_S = 300.0
-"""A backup that has not begun so long after it was due is missed."""
-UNPRUNED_ALARM = 3
-"""Backups in a row that could not remove old snapshots. One or two may only have met another's lock."""
 ENDED_KEPT_S = 600.0
 """For the command that waits for a run."""
 
@@ -102,27 +93,6 @@ def _orphans(state: ClusterState, cluster: str) -> Iterator[tuple[str, Offer]]:
 # -- when -------------------------------------------------------------------------------
 
 
-def due_after(plan: BackupPlan, moment: float) -> float:
-    """Return the schedule's next time; infinity if it has none. Raises ``ExpressionInvalid``."""
-    schedule = times(plan.schedule, zone_of(plan.timezone), datetime.fromtimestamp(plan.changed_at, UTC))
-    following = schedule.after(datetime.fromtimestamp(moment, UTC))
-    return following.timestamp() if following else inf
-
-
-def due_at(plan: BackupPlan, past: History) -> float:
-    """Return when the backup after the last good one is, or was, due. The first is due at once.
-
-    A time that passes during a backup is skipped, or a slow one would keep its writers stopped for ever.
-    """
-    if past.success is None:
-        return plan.changed_at
-    return due_after(plan, _counted_from(plan, past))
-
-
-def _counted_from(plan: BackupPlan, past: History) -> float:
-    return max(plan.changed_at, (past.success and past.success.run.ended_at) or 0.0)
-
-
 def _lock_wait_s(plan: BackupPlan, now: float) -> float:
     """A lost machine's lock lasts for half an hour, and waiting for it must not cost the next backup."""
     return min(float(plan.time_limit_s), (due_after(plan, now) - now) / 2)
@@ -137,50 +107,6 @@ def _next_start(plan: BackupPlan, past: History) -> tuple[float, int]:
     if failed.stopped or failed.attempt >= ATTEMPTS_MAX:
         return scheduled
     return min(scheduled, (failed.ended_at + RETRY_S, failed.attempt + 1))
-
-
-def of_volume_backups(state: ClusterState, now: float) -> Iterator[Problem]:
-    """Yield a verdict on each plan. API processes ask, so that a missing scheduler raises the alarm too."""
-    for cluster in state.clusters:
-        plans = backups.plans(state, cluster)
-        views = backups.runs(state, cluster) if plans else []
-        for name, plan in plans.items():
-            text = trouble(state, cluster, plan.record, views, now)
-            yield ProblemType.VOLUME_BACKUP.of(cluster, name, text=text, patience_s=0)
-
-
-def trouble(state: ClusterState, cluster: str, plan: BackupPlan, views: Sequence[RunView], now: float) -> str:
-    """Return why a plan's alarm is raised, or ""."""
-    past, what = backups.history(plan, views), f"The backup of volume {plan.volume} in cluster {cluster}"
-    if past.latest and past.latest.run.error:
-        return f"{what} failed: {past.latest.run.error}"
-    if now < _counted_from(plan, past) - CLOCK_SKEW_S:
-        command = f"synod volume backup {plan.volume}"
-        return f"{what} is dated in the future, so none is due: correct the clocks, and run `{command}`"
-    try:
-        missed_at = due_at(plan, past) + LATE_S
-    except ExpressionInvalid as error:
-        return f"{what} has an invalid schedule: {error}"
-    if past.busy and past.busy.run.action is Action.BACKUP and past.busy.run.created_at <= missed_at:
-        missed_at += plan.time_limit_s
-    if now < missed_at:
-        flaw = _flaw(past.success) if past.success else ""
-        return flaw and f"{what} {flaw}"
-    try:
-        backups.next_backup(state, cluster, plan, views, now)
-        why = "no scheduler has started it"
-    except BackupRefused as refused:
-        why = str(refused)
-    return f"{what} was missed: {why}"
-
-
-def _flaw(success: RunView) -> str:
-    """Say what is wrong with a backup that has its snapshot, in words that follow "the backup"."""
-    if flaw := damage(success.report) or shrinkage(success.run.plan.volume, success.report):
-        return flaw
-    if success.report and success.unpruned >= UNPRUNED_ALARM:
-        return f"has not pruned {success.unpruned} times in a row: {success.report.warning}"
-    return ""
 
 
 # -- a run in progress ------------------------------------------------------------------

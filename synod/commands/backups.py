@@ -14,8 +14,10 @@ from cluster.offers.common import delete_if
 from cluster.ops import find_cluster, near
 from cluster.records.backups import KEEP_MAX, Action, BackupPlan, Step
 from cluster.state import At, ClusterState
+from cluster.status.volume_backups import trouble
 from cluster.status.volume_rows import partial_copies, wanted_volumes
 from cluster.storage import backups
+from cluster.storage.backup_times import due_after, due_at
 from cluster.storage.backups import BackupRefused, RunView
 from cluster.storage.repository_checks import UNCHECKED, damage
 from cluster.storage.snapshots import CLOCK_SKEW_S, shrinkage
@@ -23,7 +25,6 @@ from cluster.storage.volumes import SHOWN, volumes_of_service, why_out_of_reach
 from cluster.syntax.schedules import normalized
 from cluster.update import change
 from journal.offers import Offer
-from schedulers.schedule.backups import due_after, due_at, trouble
 from synod.api.auth.policy.needs import Need
 from synod.commands.deploy import require_secret
 from synod.commands.session import Failed, Json, Misused, Rejected, Session, validating

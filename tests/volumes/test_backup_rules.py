@@ -56,11 +56,12 @@ from cluster.records.pins import Pinned
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets.access import why_not
 from cluster.state import ClusterState
+from cluster.status.volume_backups import LATE_S, trouble
 from cluster.status.volume_rows import volume_rows
 from cluster.storage import backups
 from cluster.storage.volumes import locate
 from journal.offers import Adjust, Put
-from schedulers.schedule.backups import ANSWER_S, LATE_S, RETRY_S, BackupController, trouble
+from schedulers.schedule.backups import ANSWER_S, RETRY_S, BackupController
 from synod.admin.volumes import VolumeRefused, Volumes
 from synod.commands.backups import _changed, _hint, backup_rows
 from tests.agent.world import CLUSTER

@@ -16,11 +16,11 @@ from cluster.state import ClusterState
 from cluster.status.backups import PREFIXES, of_recovery
 from cluster.status.nodes import leader_among, of_nodes
 from cluster.status.problems import Problem, ProblemType, Source, of_alarm
+from cluster.status.volume_backups import of_volume_backups
 from cluster.status.workloads import of_state
 from journal.errors import JournalError
 from journal.offers import Offer, prefix_range
 from journal.status import NodeStatus
-from schedulers.schedule.backups import of_volume_backups
 
 KEY = ("problems",)
 LOOK_S, ASK_TIMEOUT_S = 15.0, 3.0
