@@ -6,7 +6,7 @@ from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
 from cluster.codec import RecordInvalid
-from cluster.containers.runtimes import CONTAINER, RUNTIME_LABEL
+from cluster.containers.runtimes import CONTAINER, PROCESS, RUNTIME_LABEL
 from cluster.deployments.projects import service_name
 from cluster.records import TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL
@@ -171,11 +171,10 @@ def _join(guest: Draft, main: Draft, needs: Mapping[str, list[Need]]) -> None:
 
 def _container(draft: Draft) -> dict[str, Any]:
     labels = dict(draft.container.get("dockerLabels", {}))
-    if not draft.is_process:
-        labels[RUNTIME_LABEL] = CONTAINER
+    labels[RUNTIME_LABEL] = PROCESS if draft.is_process else CONTAINER
     if options := draft.options.label():
         labels[OPTIONS_LABEL] = options
-    return {**draft.container, "dockerLabels": labels} if labels else draft.container
+    return {**draft.container, "dockerLabels": labels}
 
 
 def _ordered(members: list[Member]) -> tuple[Member, ...]:

@@ -269,7 +269,7 @@ def test_what_ecs_has_no_field_for_is_an_option(keys: str, options: dict[str, An
     is_new = options.keys() & {"post_start", "pre_stop", "existing_mounts"}
     assert (COMPOSE_OPTIONS in demands_of(definition(found))) is bool(is_new)
     if options.keys() & {"no_entrypoint", "log_driver", "mount_options", "health"}:
-        assert not container(made(top, processes=True, web=keys)).docker_labels
+        assert container(made(top, processes=True, web=keys)).docker_labels == {"io.synod.runtime": "process"}
     else:
         with pytest.raises(Unfit, match=r"services\.web.*needs a container"):
             made(top, processes=True, web=keys)

@@ -89,6 +89,10 @@ def test_an_image_is_ignored_only_if_asked_or_kept(local: LocalCluster, synod: S
 
         assert "has no Docker, and the task has an image" in refusal("plain") and not is_named()
         assert not refusal("labelled", dockerLabels={"io.synod.runtime": "process"})
+        service = {"image": "busybox", "command": ["sh", "-c", f"touch {tmp_path}/composed; exec sleep 600"]}
+        (tmp_path / "compose.yaml").write_text(json.dumps({"name": "plain", "services": {"web": service}}))
+        assert synod("apply", str(tmp_path / "compose.yaml"), "--processes").code == 0
+        until((tmp_path / "composed").exists)
 
         local.stop(only=["agent-1"])
         facts = json.loads((file := local.agent_folder(1) / "agent.json").read_text())
