@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from cluster.alarms import alarms
 from cluster.alarms.alarms import AnyView, CompositeView
 from cluster.records.alarm_rule import parse
-from cluster.records.alarms import AlarmState, StateValue
+from cluster.records.alarms import BUILT_IN, AlarmState, StateValue
 from cluster.state import ClusterState
 from journal.offers import Offer
 
@@ -25,6 +25,8 @@ def with_descendants(state: ClusterState, names: Iterable[str]) -> dict[str, Any
 
 def due(state: ClusterState, view: CompositeView) -> StateValue | None:
     """Return the state to change to; None: it stays. A child that was deleted has insufficient data."""
+    if view.alarm.name.startswith(BUILT_IN) and view.state.value is StateValue.INSUFFICIENT_DATA:
+        return None  # it is new, and about to be raised
     children = _children(state, view)
     written = max([view.revision, *(child.state_revision for child in children)])
     if view.state.is_by_hand and view.state_revision > written:

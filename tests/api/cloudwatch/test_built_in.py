@@ -13,7 +13,7 @@ from tests.support.api.console import console, user
 async def report(here, problem, subject="disk"):
     while offers := built_in.report(await here.now(), subject, problem, trio.current_time()):
         await here.journal.offer_many(offers)
-    assert not list(composites.changes(await here.now(), 0)), "any release evaluates it to the same state"
+        assert not list(composites.changes(await here.now(), 0)), "evaluating its rule would be an event"
     await trio.sleep(1)
 
 
