@@ -156,11 +156,10 @@ def show_views(
         further: dict[str, Any] = {"api": api.as_json()} if api else {}
         if programs:
             further["programs"] = [program.as_json() for program in programs]
-        if problems:
-            further["warnings"] = [
-                {"name": problem.name, "text": problem.message, "alarm": problem.alarm or None}
-                for problem in problems
-            ]
+        further["warnings"] = [
+            {"name": problem.name, "text": problem.message, "alarm": problem.alarm or None}
+            for problem in problems
+        ]
         emit_json({"cluster": cluster_id, "leader": leader, "nodes": nodes, **further})
         return
     rows = []

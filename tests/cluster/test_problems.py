@@ -49,7 +49,7 @@ def test_a_problem_has_one_name_in_status_the_console_metrics_and_a_webhook(clus
         return capfd.readouterr()
 
     def in_status():
-        return {row["alarm"]: row for row in json.loads(synod("status", "--json").out).get("warnings", ())}
+        return {row["alarm"]: row for row in json.loads(synod("status", "--json").out)["warnings"]}
 
     with receiver() as (port, chat):
         cluster.start_api()

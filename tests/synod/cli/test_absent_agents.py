@@ -30,7 +30,7 @@ def test_status_warns_while_no_agent_of_a_cluster_is_reachable(synod: Synod, tmp
     here = ("--dir", str(cluster.folder), "--timeout", "60")
 
     def warned() -> list[str]:
-        return [each["name"] for each in synod("status", "--json", *here).json.get("warnings", ())]
+        return [each["name"] for each in synod("status", "--json", *here).json["warnings"]]
 
     try:
         cluster.start()

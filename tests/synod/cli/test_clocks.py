@@ -118,7 +118,7 @@ class Machines:
         return done.out + done.err
 
     def warnings(self) -> list[str]:
-        warnings = json.loads(self.synod("status", "--json")).get("warnings", [])
+        warnings = json.loads(self.synod("status", "--json"))["warnings"]
         return [warning["name"] for warning in warnings if warning["name"] not in OF_SETTINGS]
 
     def would_know(self):
