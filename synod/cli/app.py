@@ -16,6 +16,7 @@ lazy from click.shell_completion import CompletionItem
 from journal.util.files import is_dir
 from synod import __version__
 from synod.cli import failures
+from synod.cli.reader import ReaderGone
 
 SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Workloads": {
@@ -147,13 +148,11 @@ class Sections(click.Group):
         try:
             return super().invoke(ctx)
         except BaseException as error:
-            if isinstance(failures.unwrap(error), BrokenPipeError):
-                raise ReaderGone from None  # click would end the process with code 1
+            if isinstance(failures.unwrap(error), ReaderGone):
+                return failures.DONE
+            if isinstance(failures.unwrap(error), BrokenPipeError):  # click would exit with 1
+                return failures.BROKEN_PIPE
             raise
-
-
-class ReaderGone(Exception):
-    """Nobody reads our standard output any more (``synod tail | head``): that is no fault."""
 
 
 @click.group(
@@ -186,9 +185,6 @@ def run(arguments: Sequence[str] | None = None) -> int:
         code = app.main(args=given, prog_name="synod", standalone_mode=False)
         sys.stdout.flush()
         return code if isinstance(code, int) else failures.DONE
-    except BrokenPipeError, ReaderGone:
-        failures.silence_standard_output()
-        return failures.DONE
     except BaseException as raised:
         error = failures.unwrap(raised)
         if isinstance(error, SystemExit):

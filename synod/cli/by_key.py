@@ -233,6 +233,7 @@ def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) ->
             except ValueError, TypeError, KeyError, AttributeError:
                 raise _refused(line) from None
             print_piece(piece)
+            check_read()
             has_gaps |= has_gap(piece.data)
     raise unavailable(f"the API at {api.url} {ENDED_EARLY}", "")
 

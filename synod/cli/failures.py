@@ -2,8 +2,6 @@
 
 import contextlib
 import json
-import os
-import sys
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -18,6 +16,8 @@ REJECTED = 2
 UNAVAILABLE = 3
 MISUSE = 64
 INTERRUPTED = 130
+BROKEN_PIPE = 141
+"""As a shell reports SIGPIPE. For a task's command, whose output is passed on unbuffered."""
 
 
 SEE_STATUS = "`synod status` shows which nodes are running and whether they have a leader."
@@ -185,9 +185,3 @@ _HINTS = {
 
 def _hint(classes: Iterable[str]) -> str:
     return next((_HINTS[name] for name in classes if name in _HINTS), "")
-
-
-def silence_standard_output() -> None:
-    """Whoever read our output has gone (``synod tail | head``): drop what is still buffered."""
-    with contextlib.suppress(OSError):
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -255,13 +255,13 @@ def fetch_outputs(
         failed.update(part.get("failed", {}))
         outputs.update(part["outputs"] | part.get("failed", {}))
 
-    found = call(target, "synod", "GetJobOutputs", {**given, "only_list": True}, on_part=note, prints=True)
+    found = call(target, "synod", "GetJobOutputs", {**given, "only_list": True}, on_part=note, waits=True)
     job_id, state = checked(found["job"]), found["state"]
     with closing(Download(directory or Path(job_id), job_id, step, index)) as download:
         given |= {"job": job_id, "skip": download.begin(outputs)}
         given |= {"with_failed": True} if failed else {}  # Upgrade from 1.1.0: its API lists none
         if len(download.kept) < len(outputs):
-            call(target, "synod", "GetJobOutputs", given, on_part=download.take, prints=True)
+            call(target, "synod", "GetJobOutputs", given, on_part=download.take, waits=True)
     if state == "SUCCEEDED":  # any other may still run, or be retried
         download.finish()
     fetched, kept, missing, to = download.fetched, len(download.kept), download.missing, download.directory

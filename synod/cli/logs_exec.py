@@ -200,8 +200,6 @@ async def _process_logs(feed: ClusterFeed, view: TaskView, place: Place, selecti
                 break
             with trio.move_on_after(FOLLOW_INTERVAL_S):
                 await feed.step()
-    except BrokenPipeError:
-        raise
     except OSError as error:
         raise CommandFailed(f"the logs of task {place.task}: {error}") from error
     if has_gaps:

@@ -1,40 +1,65 @@
-"""Ends a command when the reader of its standard output closes the pipe (``synod tail | head -3``)."""
+"""Handles a reader that closes the pipe of a command's output (``synod tail | head -3``).
 
-import select
+A command that only prints ends then, with 0. Any other finishes its work, so that its exit code is true.
+"""
+
+import io
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Buffer, Callable
 from contextlib import suppress
+from typing import TextIO
+lazy import select
 
-import trio
+lazy import trio
+
+
+class ReaderGone(Exception):
+    """Nobody reads the output of a command that only prints. That is no fault."""
+
+
+class _Pipe(io.FileIO):
+    def write(self, data: Buffer, /) -> int:
+        try:
+            return super().write(data)
+        except BrokenPipeError:
+            return memoryview(data).nbytes
+
+
+def discarding_unread(stream: TextIO) -> TextIO:
+    """Return a stream to the same file, which discards what is written after its reader has gone."""
+    return io.TextIOWrapper(
+        io.BufferedWriter(_Pipe(stream.fileno(), "w", closefd=False)),
+        encoding=stream.encoding,
+        errors=stream.errors,
+        line_buffering=bool(stream.line_buffering) or isinstance(stream.buffer, io.RawIOBase),  # python -u
+    )
 
 
 async def while_read[T](use: Callable[[], Awaitable[T]]) -> T:
     """Run ``use`` until it is done.
 
-    Raises ``BrokenPipeError`` as soon as nobody reads standard output any more, also while there is nothing
-    to print.
+    Raises ``ReaderGone`` as soon as nobody reads standard output any more, also while there is nothing to
+    print.
     """
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_until_unread, nursery.cancel_scope)
         value = await use()
         nursery.cancel_scope.cancel()
         return value
-    raise BrokenPipeError
+    raise ReaderGone
 
 
 def check_read() -> None:
-    """Raise ``BrokenPipeError`` if nobody reads standard output any more."""
+    """Raise ``ReaderGone`` if nobody reads standard output any more."""
     watched = select.poll()
     with suppress(OSError, ValueError):  # it has no descriptor
         watched.register(sys.stdout.fileno(), 0)
     if any(events & (select.POLLERR | select.POLLHUP) for _, events in watched.poll(0)):
-        raise BrokenPipeError
+        raise ReaderGone
 
 
 async def _until_unread(printing: trio.CancelScope) -> None:
-    """Cancel when the other end of standard output is closed, where the system tells that of a pipe."""
-    if not hasattr(select, "epoll"):
-        return
+    """Cancel when the other end of standard output is closed."""
     with select.epoll() as watched:
         try:
             watched.register(sys.stdout.fileno(), 0)  # errors and hang-ups are always reported

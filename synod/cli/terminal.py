@@ -12,6 +12,7 @@ import sys
 from typing import TextIO
 
 from journal.util.text import printable
+from synod.cli.reader import discarding_unread
 
 LINE_ENDS = "\n\t"
 
@@ -37,11 +38,11 @@ class TerminalText(io.TextIOWrapper):
 
 
 def guard() -> None:
-    """Let no user's text steer the terminal that a command writes to. For the start of a program."""
-    if sys.stdout.isatty():
-        sys.stdout = TerminalText(sys.stdout)
-    if sys.stderr.isatty():
-        sys.stderr = TerminalText(sys.stderr)
+    """Replace the standard streams: no user's text steers a terminal, and no closed pipe ends the program."""
+    sys.stdout, sys.stderr = (
+        TerminalText(stream) if stream.isatty() else discarding_unread(stream)
+        for stream in (sys.stdout, sys.stderr)
+    )
 
 
 def screen(stream: TextIO) -> TextIO:

@@ -12,7 +12,7 @@ from journal.client import Journal
 from journal.offers import Delete, Offer, prefix_range
 from journal.util.text import printable
 from synod.api.events.retries import revive
-from synod.cli.common import Target, print_from, target_options
+from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option
 from synod.cli.output import Listing, clock, emit
@@ -60,7 +60,7 @@ def undelivered(target: Target, rules: Sequence[str], retry: bool, drop: bool) -
                 hint="`synod undelivered` lists them.",
             )
 
-    print_from(target, act)
+    with_journal(target, act, forever=True)
 
 
 async def _rule_names(journal: Journal) -> list[str]:

@@ -78,9 +78,9 @@ def test_nothing_after_the_reader_has_gone() -> None:
     """What would be printed for ever ends with its reader, also while it has nothing to print."""
     program = (
         "import sys, trio\n"
-        "from synod.cli.reader import while_read\n"
+        "from synod.cli.reader import ReaderGone, while_read\n"
         "async def use():\n    print('first', flush=True)\n    await trio.sleep_forever()\n"
-        "try:\n    trio.run(while_read, use)\nexcept BrokenPipeError:\n    sys.stderr.write('gone')\n"
+        "try:\n    trio.run(while_read, use)\nexcept ReaderGone:\n    sys.stderr.write('gone')\n"
         "    sys.stderr.flush()\n    import os; os._exit(0)\n"
     )
     with subprocess.Popen(

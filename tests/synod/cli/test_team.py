@@ -578,6 +578,34 @@ def test_following_ends_with_its_reader(people):
             process.kill()
 
 
+@pytest.mark.parametrize("by_key", [False, True])
+def test_a_command_without_a_reader_finishes_its_work_and_has_its_true_exit_code(people, by_key, tmp_path):
+    def unread(*words):
+        reader, writer = os.pipe()
+        os.close(reader)
+        with os.fdopen(writer, "wb") as pipe:
+            command = [sys.executable, "-m", "synod", *words]
+            pipes = {"stdin": subprocess.DEVNULL, "stdout": pipe, "stderr": pipe}
+            return subprocess.run(command, **pipes, timeout=DEADLINE_S, check=False).returncode
+
+    synod = people.member if by_key else people.operator
+    chatty = synod("run", "--json", "--", "sh", "-c", "while echo more; do sleep 0.1; done").json
+    task, job = chatty["placed"][0]["task"], f"unread{int(by_key)}"
+    steps = {"save": {"command": "echo saved >$SYNOD_OUTPUT/file"}, "fail": {"command": "false"}}
+    (tmp_path / "job.json").write_text(json.dumps({"name": job, "files": False, "tasks": steps}))
+    try:
+        assert unread("job", "run", str(tmp_path / "job.json"), "--wait") == 1
+        until(lambda: "SUCCEEDED" in synod("job", "attempts", job).out)
+        assert unread("job", "fetch", job, "save", "--to", str(tmp_path / "fetched")) == 0
+        assert [path.read_text() for path in (tmp_path / "fetched").rglob("file")] == ["saved\n"]
+        assert unread("job", "show", "missing") == synod("job", "show", "missing").code != 0
+        assert unread("job", "list") == unread("logs", task, "--follow") == 0
+        if not by_key:  # a team may not exec in a process
+            assert unread("exec", task, "--", "yes") == 141
+    finally:
+        people.operator("stop", task)
+
+
 def test_following_ends_with_the_users_key(people):
     assert people.operator("user", "create", "eve", "--team", "default").code == 0
     assert people.operator("run", "--wait", "--", "true").code == 0
