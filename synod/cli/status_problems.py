@@ -59,7 +59,7 @@ def find_problems(
     has_keys = any(status.tls in ("require", "allow") for status in statuses)
     try:
         raised = _raised(new_scan())
-        judged[Source.FLEET] = of_fleet(new_scan())
+        judged[Source.FLEET] = of_fleet(new_scan(), raised)
     except JournalError as error:
         text = f"could not check whether agents are connected: {error}"
         judged[Source.NODES].append(ProblemType.FLEET_UNKNOWN.of(text=text))
@@ -112,21 +112,21 @@ def scan_at(endpoint: str, cluster: str, timeout_s: float, access: Access | None
     return scan
 
 
-def of_fleet(scan: Scan) -> list[Problem]:
-    """Return the verdicts on the agents and balancers that are not well."""
+def of_fleet(scan: Scan, raised: Collection[str]) -> list[Problem]:
+    """Return the verdicts on the agents and balancers that are not well. ``raised`` names alarms."""
     processes = _values(scan, BALANCERS)
     troubles = {name: _field(value, "troubles") for name, value in processes.items()}
     balancers = of_balancers(
         {name: texts if isinstance(texts, list) else [] for name, texts in troubles.items()},
         has_listeners=bool(troubles) or any(_pairs(scan, LISTENERS, False)),
     )
-    agents = (problem for prefix in _clusters(scan) for problem in _of_agents(scan, prefix))
+    agents = (problem for prefix in _clusters(scan) for problem in _of_agents(scan, prefix, raised))
     outdated = (
         ProblemType.OUTDATED.of(text=refusal(f"balancer {name}"))
         for name, value in processes.items()
         if OLDEST_BALANCERS_FIELD not in value
     )
-    return [*agents, *_abridged([*balancers, *outdated], "see `synod lb list`")]
+    return [*agents, *_abridged([*balancers, *outdated], raised, "see `synod lb list`")]
 
 
 def _raised(scan: Scan) -> dict[str, str]:
@@ -148,7 +148,7 @@ def _clusters(scan: Scan) -> list[bytes]:
     return sorted(prefixes)
 
 
-def _of_agents(scan: Scan, prefix: bytes) -> list[Problem]:
+def _of_agents(scan: Scan, prefix: bytes, raised: Collection[str]) -> list[Problem]:
     cluster, alive = _name(prefix[:-1], CLUSTERS), _values(scan, prefix + ALIVE)
     well = {id_ for id_, value in alive.items() if not (_field(value, "trouble") or _field(value, "warning"))}
     registered = (key for key, _ in _pairs(scan, prefix + INSTANCE, False))
@@ -163,7 +163,7 @@ def _of_agents(scan: Scan, prefix: bytes) -> list[Problem]:
     if verdicts and not alive:
         text = f"No agent of cluster {cluster} is reachable: no task can start there"
         verdicts.insert(0, ProblemType.NO_AGENT.of(text=text))
-    return _abridged(verdicts, f"see `synod instance list --cluster-name {cluster}`")
+    return _abridged(verdicts, raised, f"see `synod instance list --cluster-name {cluster}`")
 
 
 def _instances(scan: Scan, prefix: bytes, keys: Set[bytes]) -> Iterator[tuple[str, ContainerInstance]]:
@@ -182,14 +182,15 @@ def _instances(scan: Scan, prefix: bytes, keys: Set[bytes]) -> Iterator[tuple[st
         left = [key for key in left if page.next and key >= page.next]
 
 
-def _abridged(verdicts: list[Problem], more: str) -> list[Problem]:
-    """Keep ``SHOWN_MAX`` problems of each type, and count the rest."""
-    kept = []
+def _abridged(verdicts: list[Problem], raised: Collection[str], more: str) -> list[Problem]:
+    """Keep the verdicts whose alarms are raised, and ``SHOWN_MAX`` problems of each type. Count the rest."""
+    kept = [verdict for verdict in verdicts if verdict.text is None]
     for problem_type in dict.fromkeys(verdict.type for verdict in verdicts):
         problems = [verdict for verdict in verdicts if verdict.type is problem_type and verdict.text]
-        kept += problems[:SHOWN_MAX]
-        if len(problems) > SHOWN_MAX:
-            kept.append(Problem(problem_type, "", f"and {len(problems) - SHOWN_MAX} more: {more}"))
+        shown = problems[:SHOWN_MAX] + [late for late in problems[SHOWN_MAX:] if late.alarm in raised]
+        kept += shown
+        if len(problems) > len(shown):
+            kept.append(Problem(problem_type, "", f"and {len(problems) - len(shown)} more: {more}"))
     return kept
 
 

@@ -10,6 +10,7 @@ from cluster.records import Alive, BalancerProcess, Cluster, ContainerInstance, 
 from cluster.records.alarms import CompositeAlarm
 from cluster.state import At, InstanceView
 from cluster.status.health import Health, State
+from cluster.status.problems import Source, current
 from journal import sync
 from journal.offers import Delete, Offer, Put
 from journal.types import Revision
@@ -85,13 +86,25 @@ def test_each_cluster_is_judged_without_reading_its_tasks(
         pages.append(start)
         return scan(start, end, with_values)
 
-    alarms = status_problems.of_fleet(counted)
+    alarms = status_problems.of_fleet(counted, raised=())
     assert [it.text.split()[4] for it in alarms if it.name == "no_agent"] == ["drains", "up-not", "up0"]
     assert [problem.subject for problem in alarms if problem.name == "agent_away"] == [
         f"machine/{instance}" for instance in ("drains/a", "up-not/a", "up/a", "up0/e")
     ]
     assert len(pages) <= 7 * len(names)
     assert not any(b"/task/" in start or b"/away/" in start for start in pages)
+
+
+def test_no_raised_alarm_of_a_lost_machine_is_left_out(cluster: LocalCluster) -> None:
+    record, ids = ContainerInstance(registered_resources=()).pack(), [f"i{n:02}" for n in range(15)]
+    with sync.connect(cluster.endpoints) as journal:
+        journal.offer(Offer(tuple(Put(keys.instance("many", id_), record) for id_ in ids)), timeout_s=60)
+        raised = {"synod:machine/many/i13": "it is lost", "synod:machine/many/i14/disk": "it is full"}
+        scan = status_problems.scan_at(cluster.endpoints[0], cluster.cluster_id, 120, None)
+        problems = current({Source.FLEET: status_problems.of_fleet(scan, raised)}, raised)
+        journal.offer(Offer(tuple(Delete(keys.instance("many", id_)) for id_ in ids)), timeout_s=60)
+    assert raised.keys() <= {problem.alarm for problem in problems}
+    assert any(problem.text.startswith("and 4 more") for problem in problems)
 
 
 def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster: LocalCluster) -> None:
