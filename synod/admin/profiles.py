@@ -83,7 +83,7 @@ def _path(variable: str, name: str) -> Path:
 def _text(path: Path) -> str:
     if exists(path) and not is_file(path):  # /dev/null is a common way to say "none"
         raise ProfileRefused(f"{path} is not a regular file")
-    return path.read_text("utf-8", "surrogateescape") if exists(path) else ""
+    return path.read_text("utf-8-sig", "surrogateescape") if exists(path) else ""
 
 
 def _read(path: Path, section: str) -> dict[str, str]:

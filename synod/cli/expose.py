@@ -7,11 +7,12 @@ from typing import IO, Any
 
 import click
 
+from journal.util.text import decode_text
 from synod.cli import completing
 from synod.cli.api_client import target_or_key_options, workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import Target, open_feed, target_options, with_journal
-from synod.cli.failures import misuse, rejected
+from synod.cli.failures import misuse, rejected, validating
 from synod.cli.options import PORT, WholeDuration, examples, option
 from synod.cli.output import emit_json, next_table, table, warn
 from synod.cli.service_options import https_port, routes_of, routing
@@ -118,7 +119,8 @@ def acme(target: AnyTarget, root: IO[bytes] | None, **given: Any) -> None:
 
     After a change, failed orders are tried again at once. Another CA issues all certificates anew.
     """
-    pem = root and root.read(ROOT_READ_BYTES_MAX).decode(errors="replace")
+    with validating("--root"):
+        pem = root and decode_text(root.read(ROOT_READ_BYTES_MAX))
     result = call(target, "synod", "ConfigureAcme", {**given, "root": pem})
     if target.as_json:
         emit_json(result)

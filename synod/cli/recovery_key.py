@@ -12,7 +12,7 @@ from journal.security.recovery import PREFIX, Envelope, RecoveryKey, RecoveryKey
 from journal.util.files import is_file
 from synod.admin.backup_keys import recovered
 from synod.admin.recovery import notice, set_key
-from synod.cli.common import Target, target_options, with_journal
+from synod.cli.common import Target, read_text, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option
 from synod.cli.output import emit
@@ -69,5 +69,4 @@ def _read(key_file: str) -> str:
         raise misuse("--recovery-key takes a file or -, because other users can read a command line")
     if key_file == "-" and sys.stdin.isatty():
         return str(click.prompt("Recovery key", hide_input=True, err=True))
-    with click.open_file(key_file, "rb") as file:
-        return str(file.read(KEY_FILE_BYTES_MAX).decode(errors="replace"))
+    return read_text(key_file, KEY_FILE_BYTES_MAX)

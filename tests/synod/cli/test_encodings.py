@@ -7,6 +7,7 @@ import pytest
 
 from journal.util.text import decode_text
 from schedulers.pools.provider_program import ProviderFailed, read_description, read_machines
+from synod.admin.profiles import Profile
 from synod.api.aws.errors import ApiError
 from synod.api.aws.protocols import json as aws_json
 from synod.api.mesos import wire as mesos_wire
@@ -53,6 +54,20 @@ def test_a_command_names_the_file_that_is_not_utf_8(synod, tmp_path, command, da
 def test_a_command_refuses_standard_input_that_is_not_utf_8(synod, command, data):
     done = synod(*command.split(), *NOWHERE, stdin=data)
     assert done.code == 64 and "is not UTF-8 text" in done.err, done
+
+
+@in_other_encodings
+def test_the_root_of_a_ca_must_be_utf_8(synod, data):
+    done = synod("lb", "acme", "--root", "-", *NOWHERE, stdin=data)
+    assert done.code == 64 and "is not UTF-8 text" in done.err, done
+
+
+def test_aws_credentials_with_a_byte_order_mark_are_rewritten_without(tmp_path, monkeypatch):
+    (file := tmp_path / "credentials").write_text("[other]\r\nregion = x\r\n", "utf-8-sig")
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(file))
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    Profile("ann").write("key", "secret", {})
+    assert file.read_bytes().startswith(b"[other]\nregion = x\n\n[ann]\n")
 
 
 @in_other_encodings

@@ -123,7 +123,7 @@ def test_a_secure_cluster_is_restored_with_its_recovery_key_or_a_new_ca(synod, t
         assert "New backups carry it" in done("secret", "rotate-key")
         done("snapshot", "save", "rotated")
     Path("first-key").write_text(made["recovery_key"])
-    Path("second-key").write_text(second_key)
+    Path("second-key").write_text(f"{second_key}\r\n", "utf-8-sig")
 
     content = Path("rotated").read_bytes()
     assert stat.S_IMODE(Path("rotated").stat().st_mode) == 0o600
