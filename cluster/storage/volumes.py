@@ -269,6 +269,7 @@ class Whereabouts:
                     )
                 elif (
                     one.volume.of_compose
+                    and (DOCKER,) not in one.volume.processes_under  # its task could be a container
                     and DOCKER not in runtimes_of(view.attributes)
                     and self._has_docker()
                 ):

@@ -9,7 +9,15 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from cluster.containers.runtimes import DOCKER, PROCESS, kinds_in, needs_container, runtime_for, runtimes_of
+from cluster.containers.runtimes import (
+    DOCKER,
+    PROCESS,
+    kinds_in,
+    needs_container,
+    needs_processes,
+    runtime_for,
+    runtimes_of,
+)
 from cluster.deployments.projects import is_active, service_name, services_of
 from cluster.fit.feasible import Judge, need_of
 from cluster.query import BudgetSpent
@@ -60,16 +68,22 @@ def earlier_services(
 def runs_as_processes(
     state: ClusterState, cluster: str, project: str, names: Collection[str], start_first: Collection[str]
 ) -> bool:
-    """Say whether a project has services, and all their tasks are processes or would be. ``names``: the
-    services of its file."""
+    """Say whether a project runs as processes. ``names``: the services of its file.
 
-    def is_process(view: ServiceView) -> bool:
+    None of its services insists on a container, and not all of them run in one all the same.
+    """
+
+    def runtimes(view: ServiceView) -> set[str] | None:
+        """Return what its tasks run in, or would; None if they need containers."""
         at = state.definition(view.service.task_definition)
         if at is None or needs_container(at.record):
-            return False
+            return None
+        if view.service.project and needs_processes(at.record):
+            return {PROCESS}
         hosts = (state.instance(cluster, task.instance) for task in unstopped(state, cluster, view.name))
-        kinds = {runtimes_of(it.attributes) for it in hosts if it} or kinds_in(state, cluster)
-        return bool(view.service.project) or {runtime_for(at.record, it) for it in kinds} == {PROCESS}
+        kinds = {runtimes_of(host.attributes) for host in hosts if host} or kinds_in(state, cluster)
+        used = {runtime_for(at.record, kind) for kind in kinds}
+        return used if view.service.project or used == {PROCESS} else None
 
     views = services_of(state, cluster, project)
     for view in earlier_services(state, cluster, project, start_first):
@@ -77,8 +91,8 @@ def runs_as_processes(
             names
         ):
             views.append(view)
-    active = list(filter(is_active, views))
-    return bool(active) and all(map(is_process, active))
+    active = [runtimes(view) for view in views if is_active(view)]
+    return None not in active and any(used != {DOCKER} for used in active)
 
 
 def is_succeeded(state: ClusterState, view: ServiceView, wanted: Mapping[str, TaskDefinition]) -> bool:

@@ -412,12 +412,19 @@ async def test_a_pasted_file(tmp_path, autojump_clock):
                 await it.command("admin", "ApplyCompose", **params)
 
 
-async def test_a_pasted_file_leaves_processes_as_they_are(tmp_path, autojump_clock):
+@pytest.mark.parametrize(
+    ("runtime", "labels", "stays"),
+    [("process", {}, True), ("docker", {}, False), ("docker", {"io.synod.runtime": "process"}, True)],
+)
+async def test_a_pasted_file_leaves_processes_as_they_are(tmp_path, autojump_clock, runtime, labels, stays):
+    """Release 1.1.0 did not label the services of ``--processes``, and could run them in Docker."""
     async with site(tmp_path) as it:
-        await it.apply(member("web"))
+        await it.start("d", runtime=runtime, label="d")
+        on_d = {"placementConstraints": [{"type": "memberOf", "expression": "attribute:label == d"}]}
+        await it.apply(member("web", dockerLabels=labels, more=on_d))
         text = "services: {web: {image: x, command: [y]}}"
-        said = await it.command("admin", "ApplyCompose", text=text, name="shop")
-        assert any("runs as processes, and stays so" in note for note in said["notes"])
+        said = await it.command("admin", "ApplyCompose", text=text, name="shop", dry_run=True)
+        assert any("runs as processes, and stays so" in note for note in said["notes"]) is stays
 
 
 @pytest.mark.parametrize("count", [0, 1, 2])

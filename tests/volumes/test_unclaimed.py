@@ -8,7 +8,7 @@ from cluster import offers
 from cluster.containers.runtimes import as_containers
 from cluster.fit.feasible import need_of
 from cluster.records import InstanceSettings, TaskDefinition, VolumeCopy, VolumeInventory, attributes
-from cluster.storage.volumes import copies, locate
+from cluster.storage.volumes import Whereabouts, copies, locate
 from tests.schedulers.service_world import CLUSTER
 from tests.support.volumes import DATA, definition
 from tests.volumes.test_placement import World
@@ -54,6 +54,18 @@ def test_it_counts_where_the_task_would_mount_it(
 ) -> None:
     [volume] = need_of(defined).volumes
     assert locate(world_with(runtimes, b=copy).state, CLUSTER, volume).instance == ("b" if counts else "")
+
+
+@pytest.mark.parametrize(("defined", "is_refused"), [(BARE, False), (definition(), True)])
+def test_a_compose_volume_is_created_without_docker_only_for_a_process(defined, is_refused) -> None:
+    world = world_with("docker")
+    view = world.state.instance(CLUSTER, "a")
+    settings = InstanceSettings(attributes=attributes({"runtime": "process"}))
+    at = view.registration.revision
+    world.must(offers.change_settings(CLUSTER, "a", settings, view.settings.revision, registration=at))
+    volumes = [replace(volume, of_compose=True) for volume in need_of(defined).volumes]
+    reasons = Whereabouts(world.state, CLUSTER, volumes).elsewhere(world.state.instance(CLUSTER, "a"))
+    assert bool(list(reasons)) is is_refused
 
 
 def test_a_service_of_processes_starts_although_several_machines_have_one() -> None:

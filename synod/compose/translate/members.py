@@ -171,10 +171,13 @@ def _join(guest: Draft, main: Draft, needs: Mapping[str, list[Need]]) -> None:
 
 def _container(draft: Draft) -> dict[str, Any]:
     labels = dict(draft.container.get("dockerLabels", {}))
-    labels[RUNTIME_LABEL] = PROCESS if draft.is_process else CONTAINER
+    if not draft.is_process:
+        labels[RUNTIME_LABEL] = CONTAINER
+    elif draft.container.get("command") or draft.container.get("entryPoint"):  # or only its image can run
+        labels[RUNTIME_LABEL] = PROCESS
     if options := draft.options.label():
         labels[OPTIONS_LABEL] = options
-    return {**draft.container, "dockerLabels": labels}
+    return {**draft.container, "dockerLabels": labels} if labels else draft.container
 
 
 def _ordered(members: list[Member]) -> tuple[Member, ...]:

@@ -66,6 +66,13 @@ def container(found: Translated, name: str = "web") -> ContainerDefinition:
     return definition(found, name).container_definitions[0]
 
 
+def test_a_service_of_processes_is_labelled_unless_only_its_image_has_a_command():
+    assert container(made(processes=True, web="command: [ls]")).docker_labels == {
+        "io.synod.runtime": "process"
+    }
+    assert not container(made(processes=True, web="")).docker_labels
+
+
 def test_a_drain_step_may_be_given_by_its_label():
     assert (
         container(made(web="labels: {io.synod.drain: ./finish}")).docker_labels["io.synod.drain"]
@@ -269,7 +276,7 @@ def test_what_ecs_has_no_field_for_is_an_option(keys: str, options: dict[str, An
     is_new = options.keys() & {"post_start", "pre_stop", "existing_mounts"}
     assert (COMPOSE_OPTIONS in demands_of(definition(found))) is bool(is_new)
     if options.keys() & {"no_entrypoint", "log_driver", "mount_options", "health"}:
-        assert container(made(top, processes=True, web=keys)).docker_labels == {"io.synod.runtime": "process"}
+        assert not container(made(top, processes=True, web=keys)).docker_labels
     else:
         with pytest.raises(Unfit, match=r"services\.web.*needs a container"):
             made(top, processes=True, web=keys)
