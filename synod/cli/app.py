@@ -16,7 +16,7 @@ lazy from click.shell_completion import CompletionItem
 from journal.util.files import is_dir
 from synod import __version__
 from synod.cli import failures
-from synod.cli.reader import ReaderGone
+from synod.cli.reader import ReaderGone, is_unread
 
 SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Workloads": {
@@ -150,7 +150,7 @@ class Sections(click.Group):
         except BaseException as error:
             if isinstance(failures.unwrap(error), ReaderGone):
                 return failures.DONE
-            if isinstance(failures.unwrap(error), BrokenPipeError):  # click would exit with 1
+            if isinstance(failures.unwrap(error), BrokenPipeError) and is_unread():
                 return failures.BROKEN_PIPE
             raise
 

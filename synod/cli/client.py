@@ -13,6 +13,7 @@ from synod.cli.api_client import KeyTarget
 from synod.cli.common import Target
 from synod.cli.failures import UNAVAILABLE, CommandFailed, code_of
 from synod.cli.output import warn
+from synod.commands import READS
 lazy from synod.cli.by_key import call_api
 lazy from synod.cli.in_process import with_session
 lazy from synod.commands.session import Session
@@ -73,7 +74,7 @@ def _call_once(
                 target, service, operation, params, receive, forever=waits or prints, prints=prints
             )
         except CommandFailed as error:
-            if error.code == UNAVAILABLE and waits and not error.hint:
+            if error.code == UNAVAILABLE and waits and not (error.hint or operation.startswith(READS)):
                 error.hint = "If the request reached the cluster, its work goes on."
             raise
 

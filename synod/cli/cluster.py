@@ -378,7 +378,7 @@ def _start(
 def _show(cluster: LocalCluster, as_json: bool) -> None:
     api, programs = view_api(cluster), view_programs(cluster)
     views = cluster.status()
-    problems = of_settings([view.said for view in views if view.said and not as_json])
+    problems = of_settings([view.said for view in views if view.said])
     warnings = [problem for problem in problems if problem.type is not ProblemType.UNSAFE]
     show_views(views, cluster.cluster_id, as_json, api, programs, warnings)
     for line in () if as_json else dialect_lines(cluster):

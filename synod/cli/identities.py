@@ -44,6 +44,7 @@ from synod.cli.options import (
     transport_option,
 )
 from synod.cli.output import clock, emit, emit_json, emit_table, warn
+from synod.cli.reader import require_reader
 from synod.cli.values import to_json, to_text
 from synod.local.state import DIRECT_PORT_ABOVE
 lazy from cluster.access.applications import why_reserved
@@ -158,6 +159,7 @@ def init(
             f"{home} already exists: a second CA would lock out all current identities",
             hint="`synod token create ROLE` admits more processes; `synod ca issue` restores lost access.",
         )
+    require_reader()
     count = len(members) if agents is None else agents
     is_upgrade = exists(folder / "CURRENT")  # LevelDB's
     direct = {

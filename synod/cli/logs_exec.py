@@ -29,6 +29,7 @@ from synod.cli.failures import CommandFailed, misuse, rejected, unavailable
 from synod.cli.merged_logs import incomplete, print_merged
 from synod.cli.options import examples, option, since_option
 from synod.cli.output import emit_bytes
+from synod.cli.reader import check_read
 lazy from synod.cli.by_key import print_logs, run_command
 
 FOLLOW_INTERVAL_S = 0.2
@@ -195,6 +196,7 @@ async def _process_logs(feed: ClusterFeed, view: TaskView, place: Place, selecti
             for log in logs:
                 for data in log.new():
                     emit_bytes(data)
+                    check_read()
                     has_gaps |= has_gap(data)
             if is_last:
                 break

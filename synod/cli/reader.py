@@ -12,23 +12,30 @@ lazy import select
 
 lazy import trio
 
+from synod.cli.failures import CommandFailed
+
 
 class ReaderGone(Exception):
     """Nobody reads the output of a command that only prints. That is no fault."""
 
 
-class _Pipe(io.FileIO):
+class _Pipe(io.BufferedWriter):
+    """Catches the error above the buffer. Below it, Ctrl-C could lose a write's count, and repeat it."""
+
     def write(self, data: Buffer, /) -> int:
-        try:
+        with suppress(BrokenPipeError):
             return super().write(data)
-        except BrokenPipeError:
-            return memoryview(data).nbytes
+        return memoryview(data).nbytes
+
+    def flush(self) -> None:
+        with suppress(BrokenPipeError):
+            super().flush()
 
 
 def discarding_unread(stream: TextIO) -> TextIO:
     """Return a stream to the same file, which discards what is written after its reader has gone."""
     return io.TextIOWrapper(
-        io.BufferedWriter(_Pipe(stream.fileno(), "w", closefd=False)),
+        _Pipe(io.FileIO(stream.fileno(), "w", closefd=False)),
         encoding=stream.encoding,
         errors=stream.errors,
         line_buffering=bool(stream.line_buffering) or isinstance(stream.buffer, io.RawIOBase),  # python -u
@@ -51,11 +58,23 @@ async def while_read[T](use: Callable[[], Awaitable[T]]) -> T:
 
 def check_read() -> None:
     """Raise ``ReaderGone`` if nobody reads standard output any more."""
+    if is_unread():
+        raise ReaderGone
+
+
+def require_reader() -> None:
+    """Refuse to create a secret that is shown only once, if nobody would see it."""
+    if is_unread():
+        raise CommandFailed(
+            "nobody reads standard output, so the secret would be lost", hint="Nothing was changed."
+        )
+
+
+def is_unread() -> bool:
     watched = select.poll()
     with suppress(OSError, ValueError):  # it has no descriptor
         watched.register(sys.stdout.fileno(), 0)
-    if any(events & (select.POLLERR | select.POLLHUP) for _, events in watched.poll(0)):
-        raise ReaderGone
+    return any(events & (select.POLLERR | select.POLLHUP) for _, events in watched.poll(0))
 
 
 async def _until_unread(printing: trio.CancelScope) -> None:

@@ -16,6 +16,7 @@ from synod.cli.common import Target, read_text, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option
 from synod.cli.output import emit
+from synod.cli.reader import require_reader
 
 KEY_FILE_BYTES_MAX = 65_536
 
@@ -43,6 +44,7 @@ def recovery_key(target: Target, replace: bool) -> None:
     From then on each backup carries the CA's key and the key of the secrets, encrypted to it. It is shown
     once, and the cluster keeps only its public half. `synod machine create` and `synod init` create one too.
     """
+    require_reader()
     key = RecoveryKey()
     with_journal(target, partial(set_key, key=key, replace=replace), forever=True)
     emit(

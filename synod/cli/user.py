@@ -26,6 +26,7 @@ from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option, options
 from synod.cli.output import clock, emit, emit_json, emit_table, warn
+from synod.cli.reader import require_reader
 from synod.files.json_text import unique_names
 lazy from synod.api.aws.actions import mistake_in
 
@@ -166,6 +167,8 @@ def _delivery(
     elif written:  # it would lead to AWS itself
         warn("no profile is written without --endpoint-url https://HOST:8400")
         written = None
+    if written is None:
+        require_reader()
     if target.identity is not None:
         settings["ca_bundle"] = str(target.identity.absolute() / TRUSTED)
         if written:

@@ -28,6 +28,7 @@ from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, validating
 from synod.cli.options import examples, option
 from synod.cli.output import emit, emit_table, warn
+from synod.cli.reader import require_reader
 
 KEY_BYTES = 32
 
@@ -77,6 +78,7 @@ def add(
         with validating("standard input"):
             url = decode_text(sys.stdin.buffer.readline()).strip()
     origin = _checked_origin(url, networks)
+    require_reader()
     endpoint = Endpoint(url=url, signing_key=secrets.token_bytes(KEY_BYTES))
 
     async def put(journal: Journal) -> None:

@@ -74,6 +74,26 @@ def test_a_list_that_is_printed_item_by_item_is_the_same_document(
     assert json.loads(whole) == {**fields, "items": items}
 
 
+def test_ctrl_c_repeats_no_output(tmp_path) -> None:
+    """A timer interrupts a busy writer at many points."""
+    program = (
+        "import itertools, signal, sys\n"
+        "from synod.cli.reader import discarding_unread\n"
+        "out, numbers = discarding_unread(sys.stdout), itertools.count()\n"
+        "signal.signal(signal.SIGALRM, signal.default_int_handler)\n"
+        "for _ in range(200):\n"
+        "    try:\n"
+        "        signal.setitimer(signal.ITIMER_REAL, 0.001)\n"
+        "        while True: out.write(f'{next(numbers)}\\n'); out.flush()\n"
+        "    except KeyboardInterrupt: pass\n"
+        "out.flush()\n"
+    )
+    with (tmp_path / "out").open("w") as file:
+        subprocess.run([sys.executable, "-c", program], stdout=file, check=True)
+    lines = (tmp_path / "out").read_text().split()
+    assert len(set(lines)) == len(lines) > 0
+
+
 def test_nothing_after_the_reader_has_gone() -> None:
     """What would be printed for ever ends with its reader, also while it has nothing to print."""
     program = (

@@ -602,6 +602,9 @@ def test_a_command_without_a_reader_finishes_its_work_and_has_its_true_exit_code
         assert unread("job", "list") == unread("logs", task, "--follow") == 0
         if not by_key:  # a team may not exec in a process
             assert unread("exec", task, "--", "yes") == 141
+            assert unread("recovery-key") == unread("webhook", "add", "unread", "https://a.example") == 1
+            assert unread("user", "create", "unread", "--admin", "--no-profile") == 1
+            assert "unread" not in synod("webhook", "list").out + synod("user", "list").out
     finally:
         people.operator("stop", task)
 
