@@ -287,8 +287,8 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
             lambda: run_controllers(journal, [controller], wall=wall, started=runtimes.append)
         )
         await trio.sleep(20)
-        assert 1 < journal.attempts < 60 and not journal.has_done("faulty"), "it is retried, calmly"
         [runtime], failing = runtimes, 2 if name == "health-alarms" else 1  # a machine's, and a backup's
+        assert 1 < journal.attempts / failing < 60 and not journal.has_done("faulty"), "it is retried, calmly"
         assert [error.startswith(f"{name} ") and "planted" in error for error in runtime.errors()] == [
             True
         ] * failing

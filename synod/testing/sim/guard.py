@@ -6,8 +6,8 @@ import subprocess
 import threading
 import time
 import traceback
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
+from contextlib import ExitStack
 from types import FrameType
 from typing import Any
 from unittest.mock import patch
@@ -43,8 +43,8 @@ class Guard:
         self._thread = threading.get_ident()
         self._symptom = ""
 
-    @contextmanager
-    def watching(self) -> Iterator[None]:
+    def run(self, simulate: Callable[[], object]) -> None:
+        """Call ``simulate``, and raise ``NotSimulated`` in it wherever it leaves the simulation."""
         done = threading.Event()
         watchdog = threading.Thread(target=self._watch, args=(done,), daemon=True)
         with ExitStack() as stack:
@@ -55,7 +55,7 @@ class Guard:
             stack.callback(done.set)
             for owner, name, what in _REFUSED:
                 stack.enter_context(patch.object(owner, name, self._refusing(getattr(owner, name), what)))
-            yield
+            _interruptibly(simulate)
 
     def _refusing(self, original: Any, what: str) -> Any:
         def refuse(*arguments: Any, **named: Any) -> Any:
@@ -81,14 +81,21 @@ class Guard:
             signal.pthread_kill(self._thread, signal.SIGURG)
 
     def _interrupt(self, _signal: int, frame: FrameType | None) -> None:
-        is_debugged = any(f.f_globals.get("__name__") == "bdb" for f, _ in traceback.walk_stack(frame))
-        if self._symptom and not is_debugged:
+        callers = [caller for caller, _ in traceback.walk_stack(frame)]
+        is_debugged = any(caller.f_globals.get("__name__") == "bdb" for caller in callers)
+        is_simulating = any(caller.f_code is _interruptibly.__code__ for caller in callers)
+        if self._symptom and is_simulating and not is_debugged:
             self._raise(self._symptom)
 
     def _raise(self, text: str) -> None:
         error = NotSimulated(text)
         self.error = self.error or error
         raise error
+
+
+def _interruptibly(simulate: Callable[[], object]) -> None:
+    """Only code below this frame is interrupted. An error in the guard's clean-up would leave it running."""
+    simulate()
 
 
 def _is_trio_itself() -> bool:

@@ -84,8 +84,8 @@ class Simulator:
         world.recorder.events, world.watch = [], CommitRecorder(world.recorder)
         main = partial(world.run, partial(play, world, scenario), VIRTUAL_S_MAX)
         try:
-            with _seeded_random(seed), guard.watching():
-                determinism.run(seed, main, cpu_s_max=0)  # the guard has the limit
+            with _seeded_random(seed):
+                guard.run(partial(determinism.run, seed, main, cpu_s_max=0))  # the guard has the limit
         except BaseException as error:
             cause = leaves_of(error)[0]
             if isinstance(cause, KeyboardInterrupt):

@@ -8,6 +8,7 @@ import random
 import re
 import secrets
 import shlex
+import signal
 import socket
 import subprocess
 import sys
@@ -321,6 +322,22 @@ def test_code_that_would_hang_gets_an_error(client, limit, message, monkeypatch)
         monkeypatch.setattr(*limit)
     with pytest.raises(SimulationFailed, match=f"seed 1 failed: .*{message}"):
         simulate(with_client(client))
+
+
+def test_the_guard_does_not_interrupt_its_own_clean_up(monkeypatch):
+    set_event = threading.Event.set
+
+    def signalled(event):
+        signal.raise_signal(signal.SIGURG)
+        set_event(event)
+
+    def overruns():
+        watcher._symptom = "too slow"
+        monkeypatch.setattr(threading.Event, "set", signalled)
+
+    watcher = guard.Guard()
+    watcher.run(overruns)
+    assert watcher.error is None
 
 
 @pytest.mark.parametrize("call", [lambda: asyncio.sleep(1), asyncio.gather, asyncio.TaskGroup().__aenter__])
