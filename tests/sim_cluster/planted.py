@@ -91,17 +91,17 @@ def unseen_tasks_are_never_replaced(patch):
     patch.setattr("cluster.state.ClusterState.unseen_tasks", lambda *_: [])
 
 
-@bug("needless-stop", "--first 18 --work long_job --faults dead_agent outage")
+@bug("needless-stop", "--first 32 --work long_job --faults dead_agent outage")
 def an_outage_uses_up_the_grace(patch):
     patch.setattr("cluster.controller.outages.Outages.observe", lambda *_: None)
 
 
-@bug("late-start", "--first 12 --work cancelled_job --faults power_cut")
+@bug("late-start", "--first 25 --work cancelled_job --faults power_cut")
 def a_task_of_an_earlier_boot_starts_unasked(patch):
     patch.setattr("agent.decide.reconcile._awaits_journal", lambda *_: False)
 
 
-@bug("no-way-back", "--first 3 --work scale --faults short_disk")
+@bug("no-way-back", "--first 11 --work scale --faults short_disk")
 def a_backup_stops_a_writer_that_cannot_start_again(patch):
     patch.setattr("schedulers.schedule.backups._require_placeable", lambda *_: None)
     patch.setattr("cluster.fit.feasible.SERVICE_GROUP", "no group")
