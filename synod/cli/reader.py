@@ -23,13 +23,16 @@ class _Pipe(io.BufferedWriter):
     """Catches the error above the buffer. Below it, Ctrl-C could lose a write's count, and repeat it."""
 
     def write(self, data: Buffer, /) -> int:
-        with suppress(BrokenPipeError):
+        try:
             return super().write(data)
-        return memoryview(data).nbytes
+        except BrokenPipeError:
+            return memoryview(data).nbytes
 
     def flush(self) -> None:
-        with suppress(BrokenPipeError):
+        try:  # uses no global: the last flush comes after Python has cleared the modules
             super().flush()
+        except BrokenPipeError:
+            return
 
 
 def discarding_unread(stream: TextIO) -> TextIO:
