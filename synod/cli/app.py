@@ -16,7 +16,7 @@ lazy from click.shell_completion import CompletionItem
 from journal.util.files import is_dir
 from synod import __version__
 from synod.cli import failures
-from synod.cli.reader import ReaderGone, is_unread
+lazy from synod.cli.reader import ReaderGone, is_unread
 
 SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Workloads": {

@@ -1,14 +1,13 @@
 """Handles a reader that closes the pipe of a command's output (``synod tail | head -3``).
 
-A command that only prints ends then, with 0. Any other finishes its work, so that its exit code is true.
+A command that only prints ends then, with 0. Any other finishes its work, so that its exit code is true:
+``synod.cli.terminal`` discards what it prints.
 """
 
-import io
+import select
 import sys
-from collections.abc import Awaitable, Buffer, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TextIO
-lazy import select
 
 lazy import trio
 
@@ -17,32 +16,6 @@ from synod.cli.failures import CommandFailed
 
 class ReaderGone(Exception):
     """Nobody reads the output of a command that only prints. That is no fault."""
-
-
-class _Pipe(io.BufferedWriter):
-    """Catches the error above the buffer. Below it, Ctrl-C could lose a write's count, and repeat it."""
-
-    def write(self, data: Buffer, /) -> int:
-        try:
-            return super().write(data)
-        except BrokenPipeError:
-            return memoryview(data).nbytes
-
-    def flush(self) -> None:
-        try:  # uses no global: the last flush comes after Python has cleared the modules
-            super().flush()
-        except BrokenPipeError:
-            return
-
-
-def discarding_unread(stream: TextIO) -> TextIO:
-    """Return a stream to the same file, which discards what is written after its reader has gone."""
-    return io.TextIOWrapper(
-        _Pipe(io.FileIO(stream.fileno(), "w", closefd=False)),
-        encoding=stream.encoding,
-        errors=stream.errors,
-        line_buffering=bool(stream.line_buffering) or isinstance(stream.buffer, io.RawIOBase),  # python -u
-    )
 
 
 async def while_read[T](use: Callable[[], Awaitable[T]]) -> T:

@@ -78,7 +78,7 @@ def test_ctrl_c_repeats_no_output(tmp_path) -> None:
     """A timer interrupts a busy writer at many points."""
     program = (
         "import itertools, signal, sys\n"
-        "from synod.cli.reader import discarding_unread\n"
+        "from synod.cli.terminal import discarding_unread\n"
         "out, numbers = discarding_unread(sys.stdout), itertools.count()\n"
         "signal.signal(signal.SIGALRM, signal.default_int_handler)\n"
         "for _ in range(200):\n"
