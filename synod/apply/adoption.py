@@ -70,7 +70,7 @@ def runs_as_processes(
 ) -> bool:
     """Say whether a project runs as processes. ``names``: the services of its file.
 
-    None of its services insists on a container, and not all of them run in one all the same.
+    That is so if no service needs a container, unless Docker runs every one of them anyway.
     """
 
     def runtimes(view: ServiceView) -> set[str] | None:

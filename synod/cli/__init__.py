@@ -7,7 +7,7 @@ need it, and so do the modules that all commands share. Programs read standard o
 
 Exit codes: 0 done, 1 failed, 2 rejected (an offer's condition did not hold), 3 unavailable (no
 cluster, no leader, no answer in time), 64 misuse (wrong arguments or malformed input), 130
-interrupted.
+interrupted, 141 the output of a task's command lost its reader.
 """
 
 import gc
