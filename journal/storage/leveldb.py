@@ -65,7 +65,9 @@ _FILE_CLOCK = getattr(time, "CLOCK_REALTIME_COARSE", time.CLOCK_REALTIME)
 """The clock that file systems use for modification times."""
 _AFTER_ALL_KEYS = b"\xff\xff\xff"
 _MEMORY_USAGE = b"leveldb.approximate-memory-usage"
-_NO_SPACE = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT)))
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+_HELD = (os.strerror(errno.EAGAIN), os.strerror(errno.EACCES), "already held by process")
+"""How LevelDB's message ends if another process, or this one, holds the lock."""
 _TOP_LEVELS = re.compile(rb"^ +[01] +\d+ +(\d+) ", re.MULTILINE)
 """Extracts the sizes of levels 0 and 1, in MiB, from ``leveldb.stats``."""
 MERGE_POLL_S = 0.002
@@ -106,7 +108,8 @@ class LevelDBStorage(_Reads):
         self._path = Path(path)
         self._failed: str | None = None
         self._write_lock = threading.Lock()
-        self._is_full = self._is_merging = self._is_writer_waiting = False
+        self._failure_kind: type[StorageFailed] = StorageFailed
+        self._is_merging = self._is_writer_waiting = False
         self._live_bytes_without_obsolete = -1
         self._ballast = Ballast(self._path)
         self._files = FolderSize(self._path)
@@ -209,7 +212,7 @@ class LevelDBStorage(_Reads):
     def _failing(self) -> Iterator[None]:
         """Disable writes if the ``with`` block fails. Raise on entry if they are already disabled."""
         if self._failed is not None:
-            raise self._failure(f"{self._path} is closed to writes: {self._failed}")
+            raise self._failure_kind(f"{self._path} is closed to writes: {self._failed}")
         try:
             yield
         except (plyvel.Error, RuntimeError, OSError) as error:
@@ -230,12 +233,11 @@ class LevelDBStorage(_Reads):
         return sum(int(mib) + 1 for mib in levels) * sizing.MIB
 
     def _fail(self, error: Exception) -> StorageFailed:
-        self._is_full = _lacks_space(error) and (self._failed is None or self._is_full)
+        """Disable writes. LevelDB also fails a write with the damage that an earlier merge has found."""
+        if self._failed is None or self._failure_kind is DiskFull:  # only a full disk gives way to worse
+            self._failure_kind = _kind_of(error)
         self._failed = f"a write failed: {error}"
-        return self._failure(f"{self._path}: {self._failed}")
-
-    def _failure(self, text: str) -> StorageFailed:
-        return DiskFull(text) if self._is_full else StorageFailed(text)
+        return self._failure_kind(f"{self._path}: {self._failed}")
 
     def _is_last_batch_of_log(self) -> bool:
         """Return whether the next batch may go into a new log file, which LevelDB starts when its write
@@ -385,7 +387,7 @@ class LevelDBStorage(_Reads):
         return True
 
     def close(self) -> None:
-        if self._is_full and not self._db.closed:
+        if self._failure_kind is DiskFull and not self._db.closed:
             self._ballast.release_half()  # otherwise the same write could fail again after reopening
         self._db.close()
         if self._mark is not None:
@@ -418,7 +420,16 @@ def capacity_bytes(path: Path) -> int:
 
 
 def _lacks_space(error: Exception) -> bool:
-    return any(text in str(error) for text in _NO_SPACE)
+    """Return whether the disk is full. Only the end of LevelDB's text counts, since paths come before it."""
+    if isinstance(error, OSError) and error.errno is not None:
+        return error.errno in _NO_SPACE
+    return _text_of(error).endswith(tuple(map(os.strerror, _NO_SPACE)))
+
+
+def _text_of(error: Exception) -> str:
+    """Return LevelDB's message, which plyvel passes on as bytes."""
+    text = error.args[0] if len(error.args) == 1 else error
+    return text.decode(errors="replace") if isinstance(text, bytes) else str(text)
 
 
 def _iterated(path: Path, iterator: plyvel.Iterator, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
@@ -442,12 +453,13 @@ def _drawn_write_buffer_bytes() -> int:
 
 
 def _open_error(path: Path, error: plyvel.Error) -> DataFolderError | StorageFailed:
-    text = str(error)
-    if "lock" in text.lower():
+    text = _text_of(error)
+    if text.startswith("IO error: lock ") and text.endswith(_HELD):
         return DataFolderError(f"{path} is locked: another process, most likely a live node, is using it")
-    if "does not exist" in text:
+    if text.endswith("does not exist (create_if_missing is false)"):
         return DataLost(f"{path} holds no data")
-    return _kind_of(error)(f"{path} cannot be opened: {text}")
+    kind = DataFolderError if text.endswith(f"/LOCK: {os.strerror(errno.EACCES)}") else _kind_of(error)
+    return kind(f"{path} cannot be opened: {text}")
 
 
 def _failed(path: Path, error: Exception) -> StorageFailed:

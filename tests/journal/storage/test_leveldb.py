@@ -8,7 +8,7 @@ from typing import Any
 import plyvel
 import pytest
 
-from journal.errors import DataFolderError, StorageFailed
+from journal.errors import DataFolderError, FolderDamaged, StorageFailed
 from journal.storage.leveldb import WRITE_BUFFER_BYTES_MAX, WRITE_BUFFER_BYTES_MIN, LevelDBStorage
 
 
@@ -44,6 +44,40 @@ def test_directory_without_its_manifest_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "db" / "CURRENT").write_text("MANIFEST-999999\n")
     with pytest.raises(StorageFailed):
         LevelDBStorage(tmp_path / "db", create=False)
+
+
+@pytest.mark.parametrize("name", ["blockstorage", "does not exist", "No space left on device"])
+def test_lost_table_is_damage_whatever_the_directory_is_called(tmp_path: Path, name: str) -> None:
+    storage = LevelDBStorage(tmp_path / name)
+    storage.write_now([(b"a", b"1")], sync=True)
+    storage.close()
+    LevelDBStorage(tmp_path / name).close()  # which writes the table
+    next((tmp_path / name).glob("*.ldb")).unlink()
+    with pytest.raises(FolderDamaged, match="missing files"):
+        LevelDBStorage(tmp_path / name, create=False)
+
+
+def test_error_that_only_names_a_full_disk_in_its_path_is_no_full_disk(tmp_path: Path) -> None:
+    folder = tmp_path / "No space left on device"
+    (folder / "LOCK").mkdir(parents=True)
+    with pytest.raises(StorageFailed, match="LOCK: Is a directory") as raised:
+        LevelDBStorage(folder)
+    assert type(raised.value) is StorageFailed
+
+
+def test_damage_that_a_merge_finds_fails_later_writes_as_damage(tmp_path: Path) -> None:
+    for value in (b"MARK" * 2_000, b"newer"):
+        storage = LevelDBStorage(tmp_path)
+        storage.write_now([(b"a", value), (b"z", value)], sync=True)
+        storage.close()
+    [table] = tmp_path.glob("*.ldb")
+    table.write_bytes(table.read_bytes().replace(b"MARK", b"DARK", 1))
+    storage = LevelDBStorage(tmp_path)
+    storage.reclaim(b"a", b"z", is_empty=False)
+    for text in ("checksum mismatch", "closed to writes"):
+        with pytest.raises(FolderDamaged, match=text):
+            storage.write_now([(b"b", b"1")], sync=True)
+    storage.close()
 
 
 async def test_failed_write_permanently_disables_writes(
