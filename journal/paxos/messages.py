@@ -7,7 +7,8 @@ Voting and heartbeat messages carry the ballot that they belong to. Requests mar
 PreVote, Learn and ReadIndex) commit neither side to anything.
 """
 
-from typing import NamedTuple
+from dataclasses import field
+from typing import Any, NamedTuple
 
 from journal.errors import JournalError
 from journal.types import Ballot, NodeId, Slot
@@ -40,6 +41,18 @@ class Reached(NamedTuple):
     batches: int
 
 
+class ChainAt(NamedTuple):
+    """A node's hash of all entries and verdicts up to ``slot``."""
+
+    slot: Slot
+    chain: bytes
+
+
+def _folded_field() -> Any:
+    """Declare the sender's last folded slot and chain. The node sets and checks it; the core ignores it."""
+    return field(default=None, repr=False, kw_only=True)
+
+
 @dataclass(frozen=True, slots=True)
 class PreVote:
     """Asks whether a voter would promise ``ballot``, so that an isolated node cannot depose the leader."""
@@ -65,6 +78,7 @@ class Prepare:
 
     ballot: Ballot
     first: Slot
+    folded: ChainAt | None = _folded_field()
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +97,7 @@ class Promise:
     """The slots in this message's range whose accepted value is corrupt on the acceptor's disk."""
     more: bool = False
     """True if the rest of the promise follows only after another Prepare."""
+    folded: ChainAt | None = _folded_field()
 
     @property
     def last(self) -> Slot | None:
@@ -138,6 +153,7 @@ class Heartbeat:
     """The leader cannot commit, or its disk hangs: a majority of healthy voters may replace it."""
     overtook: bool = False
     """True if this heartbeat was sent ahead of queued entries, so the follower need not request them."""
+    folded: ChainAt | None = _folded_field()
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +175,7 @@ class HeartbeatReply:
     for_room: int = 0
     """How many revisions of the compaction request ``compact_to`` are due only to low disk space."""
     disk_hangs: bool = False
+    folded: ChainAt | None = _folded_field()
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +184,7 @@ class Learn:
 
     first: Slot
     last: Slot
+    folded: ChainAt | None = _folded_field()
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +208,7 @@ class ReadIndexReply:
 
     read: int
     slot: Slot | None
+    folded: ChainAt | None = _folded_field()
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,6 +281,21 @@ class Shown:
     entries: tuple[AcceptedValue, ...]
 
 
+# -- divergence: handled by the node (``journal.repair.divergence``) ----------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Compare:
+    """Compares chains outside the leader's heartbeats. It is the only message between nodes that differ."""
+
+    common: ChainAt | None
+    """The sender's chain at a slot that the receiver has folded too, if it knows one."""
+    is_upheld: bool
+    """True if a majority of the voters has the chain ``common``."""
+    wants_reply: bool
+    folded: ChainAt | None = _folded_field()
+
+
 # -- forwarding: handled by the node (``journal.node.requests.forwarding``) -------------------------------
 
 
@@ -292,6 +326,10 @@ class Forwarded:
     error: JournalError | None
 
 
+ChainedMessage = Prepare | Promise | Heartbeat | HeartbeatReply | Learn | ReadIndexReply | Compare
+CHAINED_MESSAGES = frozenset(ChainedMessage.__args__)
+"""The messages with a field ``folded``. Every election, read and catch-up needs one, but no write does."""
+
 RepairMessage = Show | Shown
 REPAIR_MESSAGES = (Show, Shown)
 
@@ -315,6 +353,7 @@ Message = (
     | TakeOver
     | SnapshotMessage
     | RepairMessage
+    | Compare
     | Forward
     | Forwarded
 )
@@ -326,12 +365,17 @@ class Envelope(NamedTuple):
     message: Message
 
 
+def set_folded(message: Message, folded: ChainAt | None) -> None:
+    """Complete a new ``ChainedMessage`` in place, since a copy would slow every linearizable read."""
+    object.__setattr__(message, "folded", folded)
+
+
 def message_bytes(message: Message) -> int:
     """Return the approximate size of ``message`` in a send or write queue."""
     if isinstance(message, Accept):
         return 96 + len(message.value)
     if isinstance(message, Promise):
-        return 96 + sum(64 + len(item.value) for item in message.accepted) + 48 * len(message.lost)
+        return 144 + sum(64 + len(item.value) for item in message.accepted) + 48 * len(message.lost)
     if isinstance(message, (Learned, Shown)):
         return 96 + sum(64 + len(item.value) for item in message.entries)
     if isinstance(message, SnapshotChunk):
@@ -341,5 +385,5 @@ def message_bytes(message: Message) -> int:
     if isinstance(message, Forwarded):
         return 160 + len(message.result) + 2 * len(str(message.error or "").encode())
     if isinstance(message, HeartbeatReply):
-        return 96 + 32 * len(message.reached)
-    return 96
+        return 144 + 32 * len(message.reached)
+    return 144 if type(message) in CHAINED_MESSAGES else 96

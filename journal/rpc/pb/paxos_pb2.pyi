@@ -26,7 +26,7 @@ class Parcel(_message.Message):
     def __init__(self, envelopes: _Optional[_Iterable[_Union[Envelope, _Mapping]]] = ..., part: _Optional[bytes] = ..., more: _Optional[bool] = ..., ping: _Optional[int] = ..., pong: _Optional[int] = ...) -> None: ...
 
 class Envelope(_message.Message):
-    __slots__ = ("pre_vote", "pre_vote_reply", "prepare", "promise", "nack", "accept", "accepted", "heartbeat", "heartbeat_reply", "learn", "learned", "read_index", "read_index_reply", "take_over", "trimmed", "snapshot_ask", "snapshot_chunk", "snapshot_refused", "show", "shown", "forward", "forwarded")
+    __slots__ = ("pre_vote", "pre_vote_reply", "prepare", "promise", "nack", "accept", "accepted", "heartbeat", "heartbeat_reply", "learn", "learned", "read_index", "read_index_reply", "take_over", "trimmed", "snapshot_ask", "snapshot_chunk", "snapshot_refused", "show", "shown", "forward", "forwarded", "compare", "folded")
     PRE_VOTE_FIELD_NUMBER: _ClassVar[int]
     PRE_VOTE_REPLY_FIELD_NUMBER: _ClassVar[int]
     PREPARE_FIELD_NUMBER: _ClassVar[int]
@@ -49,6 +49,8 @@ class Envelope(_message.Message):
     SHOWN_FIELD_NUMBER: _ClassVar[int]
     FORWARD_FIELD_NUMBER: _ClassVar[int]
     FORWARDED_FIELD_NUMBER: _ClassVar[int]
+    COMPARE_FIELD_NUMBER: _ClassVar[int]
+    FOLDED_FIELD_NUMBER: _ClassVar[int]
     pre_vote: PreVote
     pre_vote_reply: PreVoteReply
     prepare: Prepare
@@ -71,7 +73,27 @@ class Envelope(_message.Message):
     shown: Shown
     forward: Forward
     forwarded: Forwarded
-    def __init__(self, pre_vote: _Optional[_Union[PreVote, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[PreVoteReply, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., promise: _Optional[_Union[Promise, _Mapping]] = ..., nack: _Optional[_Union[Nack, _Mapping]] = ..., accept: _Optional[_Union[Accept, _Mapping]] = ..., accepted: _Optional[_Union[Accepted, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., learn: _Optional[_Union[Learn, _Mapping]] = ..., learned: _Optional[_Union[Learned, _Mapping]] = ..., read_index: _Optional[_Union[ReadIndex, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., trimmed: _Optional[_Union[Trimmed, _Mapping]] = ..., snapshot_ask: _Optional[_Union[SnapshotAsk, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_refused: _Optional[_Union[SnapshotRefused, _Mapping]] = ..., show: _Optional[_Union[Show, _Mapping]] = ..., shown: _Optional[_Union[Shown, _Mapping]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., forwarded: _Optional[_Union[Forwarded, _Mapping]] = ...) -> None: ...
+    compare: Compare
+    folded: ChainAt
+    def __init__(self, pre_vote: _Optional[_Union[PreVote, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[PreVoteReply, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., promise: _Optional[_Union[Promise, _Mapping]] = ..., nack: _Optional[_Union[Nack, _Mapping]] = ..., accept: _Optional[_Union[Accept, _Mapping]] = ..., accepted: _Optional[_Union[Accepted, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., learn: _Optional[_Union[Learn, _Mapping]] = ..., learned: _Optional[_Union[Learned, _Mapping]] = ..., read_index: _Optional[_Union[ReadIndex, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., trimmed: _Optional[_Union[Trimmed, _Mapping]] = ..., snapshot_ask: _Optional[_Union[SnapshotAsk, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_refused: _Optional[_Union[SnapshotRefused, _Mapping]] = ..., show: _Optional[_Union[Show, _Mapping]] = ..., shown: _Optional[_Union[Shown, _Mapping]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., forwarded: _Optional[_Union[Forwarded, _Mapping]] = ..., compare: _Optional[_Union[Compare, _Mapping]] = ..., folded: _Optional[_Union[ChainAt, _Mapping]] = ...) -> None: ...
+
+class ChainAt(_message.Message):
+    __slots__ = ("slot", "chain")
+    SLOT_FIELD_NUMBER: _ClassVar[int]
+    CHAIN_FIELD_NUMBER: _ClassVar[int]
+    slot: int
+    chain: bytes
+    def __init__(self, slot: _Optional[int] = ..., chain: _Optional[bytes] = ...) -> None: ...
+
+class Compare(_message.Message):
+    __slots__ = ("common", "is_upheld", "wants_reply")
+    COMMON_FIELD_NUMBER: _ClassVar[int]
+    IS_UPHELD_FIELD_NUMBER: _ClassVar[int]
+    WANTS_REPLY_FIELD_NUMBER: _ClassVar[int]
+    common: ChainAt
+    is_upheld: bool
+    wants_reply: bool
+    def __init__(self, common: _Optional[_Union[ChainAt, _Mapping]] = ..., is_upheld: _Optional[bool] = ..., wants_reply: _Optional[bool] = ...) -> None: ...
 
 class Ballot(_message.Message):
     __slots__ = ("round", "node")

@@ -66,8 +66,19 @@ def unpack_reached(node: NodeId, text: str) -> tuple[messages.Reached, ...]:
     return tuple(positions)
 
 
+def _unpack_chain(packed: px.ChainAt) -> messages.ChainAt | None:
+    return messages.ChainAt(Slot(packed.slot), packed.chain) if packed.slot else None
+
+
 def pack_message(message: messages.Message) -> px.Envelope:
     """Convert a peer message to protobuf. Sender and receiver are implied by the stream."""
+    envelope = _pack_body(message)
+    if (folded := getattr(message, "folded", None)) is not None:
+        envelope.folded.slot, envelope.folded.chain = folded
+    return envelope
+
+
+def _pack_body(message: messages.Message) -> px.Envelope:
     match message:
         # The two frequent messages are filled in place, since nested constructors copy.
         case messages.Accept():
@@ -176,6 +187,9 @@ def pack_message(message: messages.Message) -> px.Envelope:
             return px.Envelope(show=px.Show(first=first, last=last))
         case messages.Shown(entries):
             return px.Envelope(shown=px.Shown(entries=_values(entries)))
+        case messages.Compare(common, is_upheld, wants_reply):
+            chain = px.ChainAt(slot=common.slot, chain=common.chain) if common else None
+            return px.Envelope(compare=px.Compare(common=chain, is_upheld=is_upheld, wants_reply=wants_reply))
         case messages.Trimmed(first, chosen):
             return px.Envelope(trimmed=px.Trimmed(first=first, chosen=chosen))
         case messages.SnapshotAsk(view, after):
@@ -251,6 +265,7 @@ _DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
     "take_over": lambda m: messages.TakeOver(_unpack_ballot(m.ballot), Slot(m.chosen)),
     "show": lambda m: messages.Show(Slot(m.first), Slot(m.last)),
     "shown": lambda m: messages.Shown(_unpack_values(m.entries)),
+    "compare": lambda m: messages.Compare(_unpack_chain(m.common), m.is_upheld, m.wants_reply),
     "trimmed": lambda m: messages.Trimmed(Slot(m.first), Slot(m.chosen)),
     "snapshot_ask": lambda m: messages.SnapshotAsk(m.view, m.after),
     "snapshot_chunk": lambda m: messages.SnapshotChunk(m.view, m.after, m.records, m.end, m.checksum),
@@ -265,4 +280,7 @@ def unpack_message(envelope: px.Envelope, sender: NodeId, to: NodeId) -> message
     if kind is None:
         raise ProtocolViolation(f"node {sender} sent an envelope without a known message")
     check_message(envelope, kind, sender)
-    return messages.Envelope(sender, to, _DECODERS[kind](getattr(envelope, kind)))
+    message = _DECODERS[kind](getattr(envelope, kind))
+    if type(message) in messages.CHAINED_MESSAGES:
+        messages.set_folded(message, _unpack_chain(envelope.folded))
+    return messages.Envelope(sender, to, message)

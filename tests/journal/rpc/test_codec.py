@@ -44,6 +44,9 @@ BY_TYPE: dict[Any, st.SearchStrategy[Any]] = {
     Ballot: ballots,
     Slot: slots,
     NodeId: st.integers(0, 2**32 - 1).map(NodeId),
+    messages.ChainAt: st.builds(
+        messages.ChainAt, st.integers(1, 2**64 - 1), st.binary(min_size=32, max_size=32)
+    ),
     int: numbers,
     bool: st.booleans(),
     bytes: st.binary(max_size=30),
