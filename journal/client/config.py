@@ -40,7 +40,7 @@ class ClientConfig:
 
     members_interval_s: float = 10.0
     """How often a client refreshes the member list, so that it finds newer nodes when its original endpoints
-    are gone. The first refresh is a second after the first response."""
+    are gone. It does so even if it makes no calls. The first refresh comes within two seconds."""
 
     replaced_after_s: float = 10.0
     """If a known node now belongs to another cluster, and no node of the client's cluster responds for this

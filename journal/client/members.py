@@ -45,7 +45,7 @@ def is_change_applied(change: MemberChange, members: Iterable[NodeMember]) -> bo
 
 
 async def follow_members(router: Router) -> None:
-    """Poll the member list for the router until cancelled, starting after the first response from a node."""
+    """Poll the member list for the router until cancelled, whatever else the client does or omits."""
 
     async def ask(connection: Connection) -> NodeStatus:
         status = await connection.status()
@@ -56,8 +56,7 @@ async def follow_members(router: Router) -> None:
 
     interval_s, fleet = router.config.members_interval_s, router.fleet
     status: NodeStatus | None
-    await router.reached.wait()
-    await trio.sleep(0 if router.config.is_quiet else min(FIRST_POLL_S, interval_s))
+    await _until_first_poll(router)
     while True:
         await router.close_retired()
         router.began_forwarding, leader, generation = trio.Event(), None, fleet.generation
@@ -77,7 +76,33 @@ async def follow_members(router: Router) -> None:
                     nursery.start_soon(_probe_member, router, endpoint)
         if status is not None and router.config.is_quiet:
             await leave_the_leader(router, status)
+        elif status is not None and _may_be_outdated(status):
+            async with trio.open_nursery() as nursery:
+                for endpoint in router.endpoints:
+                    nursery.start_soon(_learn_members_from, router, endpoint)
         await _until_next_poll(router, generation)
+
+
+async def _until_first_poll(router: Router) -> None:
+    """Wait for a first response, so that the poll adds nothing to the search for a node, but not for ever: a
+    client may make its first call long after its configured nodes are gone."""
+    config = router.config
+    delay_s = min(FIRST_POLL_S, config.members_interval_s)
+    with trio.move_on_after(config.members_interval_s if config.is_quiet else delay_s):
+        await router.reached.wait()
+    if router.reached.is_set() and not config.is_quiet:
+        await trio.sleep(delay_s)
+
+
+def _may_be_outdated(status: NodeStatus) -> bool:
+    """Return whether a node may miss changes of members: it answers, but is cut off or has been removed."""
+    return not status.leader or all(member.node != status.node for member in status.members)
+
+
+async def _learn_members_from(router: Router, endpoint: str) -> None:
+    with trio.move_on_after(router.config.attempt_timeout_s), suppress(JournalError):
+        status = await (await router.connection(endpoint)).status()
+        router.learn_members(status.applied, [member.endpoint for member in status.members])
 
 
 async def _until_next_poll(router: Router, generation: int) -> None:

@@ -289,8 +289,12 @@ class Tail[E: TailMessage | SnapshotPage]:
             async with connection.tail(
                 self._position, key_filter.asked(), progress_interval_s=progress_s, **options
             ) as messages:
+                is_first = True
                 async for message in messages:
                     silence.deadline = math.inf
+                    if is_first:
+                        self._router.note_response(endpoint)
+                        is_first = False
                     self._verify_contiguous(message, endpoint)
                     if message.last >= message.first:
                         self._router.saw(message.last)

@@ -1,7 +1,7 @@
 """Member discovery: a client keeps working after all of its configured nodes are replaced."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
@@ -83,3 +83,79 @@ async def test_stale_member_list_is_ignored() -> None:
     router.learn_members(Slot(11), ["c:3"])
     first, *given = router.endpoints
     assert first == "c:3" and sorted(given) == ["a:1", "b:2"]
+
+
+async def _replace(cluster: Cluster, operator: Journal, old: int, new: int) -> None:
+    await operator.change_members(AddLearner(NodeId(new), endpoint_of(new)))
+    await cluster.join(new)
+    await cluster.until(lambda: cluster.nodes[new].status().leader)
+    await operator.change_members(Promote(NodeId(new)))
+    await operator.change_members(Remove(NodeId(old)))
+
+
+async def _tail(journal: Journal) -> None:
+    async with journal.tail(after=0) as tail:
+        async for _commit in tail.commits():
+            pass
+
+
+async def _replicate(journal: Journal) -> None:
+    async with journal.replica(b""):
+        await trio.sleep_forever()
+
+
+async def _renew(journal: Journal) -> None:
+    async with journal.lease(30.0):
+        await trio.sleep_forever()
+
+
+async def _idle(_journal: Journal) -> None:
+    await trio.sleep_forever()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_quiet", [False, True])
+async def test_client_with_one_address_follows_the_members_whatever_it_does(
+    autojump_clock: MockClock, is_quiet: bool
+) -> None:
+    config = ClientConfig(members_interval_s=2.0, is_quiet=is_quiet)
+    async with running(3) as cluster, AsyncExitStack() as stack:
+
+        async def client(*endpoints: str) -> Journal:
+            connector = LocalConnector(ByEndpoint(cluster))
+            return await stack.enter_async_context(connect(endpoints, connector=connector, config=config))
+
+        operator = await client(*cluster.endpoints)
+        clients = {act: await client(endpoint_of(1)) for act in (_tail, _replicate, _renew, _idle)}
+        async with trio.open_nursery() as nursery:
+            for act, journal in clients.items():
+                nursery.start_soon(act, journal)
+            for old in (1, 2, 3):
+                await _replace(cluster, operator, old, old + 3)
+                for _ in range(12):  # a tail without commits would read the revision
+                    await operator.put(b"key", b"")
+                    await trio.sleep(1)
+                await cluster.kill(old)
+            known = {act.__name__: set(journal.endpoints) for act, journal in clients.items()}
+            nursery.cancel_scope.cancel()
+        assert not [name for name, endpoints in known.items() if endpoint_of(5) not in endpoints], known
+
+
+@pytest.mark.slow
+async def test_client_follows_the_members_although_its_node_is_cut_off_and_still_answers(
+    autojump_clock: MockClock,
+) -> None:
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        stale = next(number for number, node in cluster.nodes.items() if node is not leader)
+        connector, config = LocalConnector(ByEndpoint(cluster)), ClientConfig(members_interval_s=2.0)
+        async with (
+            connect([endpoint_of(stale)], connector=connector, config=config) as journal,
+            connect([leader.config.endpoint], connector=LocalConnector(ByEndpoint(cluster))) as operator,
+        ):
+            await trio.sleep(3)
+            cluster.isolate(cluster.nodes[stale])
+            await cluster.join(4)
+            cluster.isolate(cluster.nodes[stale])
+            await operator.change_members(AddLearner(NodeId(4), endpoint_of(4)))
+            await cluster.until(lambda: endpoint_of(4) in journal.endpoints)
