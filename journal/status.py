@@ -169,6 +169,8 @@ class LinkStatus:
     """True if the peer is reachable but rejects this node's stream."""
     is_too_old: bool = False
     """True if this node rejects the peer's stream because of its release (``journal.rpc.releases``)."""
+    clock_s: float | None = None
+    """The peer's wall clock now, going by its last ping; None without a recent one, or from 1.1.0."""
 
 
 @dataclass(frozen=True, slots=True)

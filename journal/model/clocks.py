@@ -26,6 +26,13 @@ class Choice(NamedTuple):
     """False if ``time`` comes from the nodes but their clock may be the wrong one."""
 
 
+class Bounds(NamedTuple):
+    """Two times between which the right one lies."""
+
+    earliest: float
+    latest: float
+
+
 def agree(one: float, other: float) -> bool:
     return abs(one - other) <= SKEW_MAX_S
 
@@ -65,6 +72,13 @@ def majority_time(times: Collection[float], voters: int) -> float | None:
         if 2 * len(group) > voters:
             return _median(group)
     return None
+
+
+def majority_bounds(times: Collection[float], voters: int) -> Bounds | None:
+    """Return the latest time that a majority of ``voters`` has reached, and the earliest that a majority has
+    not passed; None if ``times`` are too few. No minority can move either past the right time."""
+    ordered, majority = sorted(times), voters // 2 + 1
+    return Bounds(ordered[-majority], ordered[majority - 1]) if len(ordered) >= majority else None
 
 
 def choose(own: float, nodes: Collection[float], voters: int, last_certain: float | None) -> Choice:

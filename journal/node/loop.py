@@ -72,6 +72,7 @@ class NodeLoop:
         self.links = links
         self._links_due_at = -inf
         self._clock = parts.env.clock
+        self.journal_clock = parts.journal_clock
         self._logger = parts.env.log
         self._transport = transport
         self._log = parts.log_store
@@ -313,6 +314,7 @@ class NodeLoop:
             self._core.note_round_trips(
                 {node: link.round_trip_s for node, link in links if link.connected and link.round_trip_s}
             )
+            self._compare_clocks()
         if self._disk_space.plan(now).hands_over:
             self._members.transfer_for_bad_disk(now, "leader.disk_full")
         elif self._is_write_queue_full and self._core.disk_hangs:
@@ -328,6 +330,10 @@ class NodeLoop:
             return
         self._maintenance.propose_compaction(now, self._compact_as_due, may_propose=not self._stopping)
         self._maintenance.advance(now)
+
+    def _compare_clocks(self) -> None:
+        if bounds := self.journal_clock.compare(self._core.membership.voter_ids, self.links()):
+            self._compactor.note_time(bounds)
 
     def _log_stalls(self) -> None:
         stalls = {"cannot_commit": self._core.stalled_s > 0, "disk_hangs": self._core.disk_hangs}
@@ -361,7 +367,7 @@ class NodeLoop:
                     self._driver.wake_in(wait_s)
                 return
             next_slot = core.chosen + core.slots_in_flight + 1
-            proposal = self._admission.next_entry(self._clock.wall_ms(), next_slot)
+            proposal = self._admission.next_entry(self.journal_clock.entry_time_ms(), next_slot)
             if proposal is None:
                 if self._admission.waiting:
                     self.wake()
@@ -553,6 +559,7 @@ class NodeLoop:
                     "leader.lost", ballot=str(core.ballot), slot=core.chosen, reason=core.step_down_reason
                 )
             if leading[0]:
+                self._compare_clocks()  # before it dates an entry: its voters have sent theirs
                 self._leases.lead(now)
                 self._compactor.lead()
                 self._logger.info(

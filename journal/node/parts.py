@@ -7,6 +7,7 @@ from journal.intake.admission import Admission
 from journal.intake.entry_check import EntryValidator
 from journal.intake.pace import BatchingPolicy
 from journal.intake.read_barriers import ReadBarriers
+from journal.node.clock import JournalClock
 from journal.node.config import Environment
 from journal.node.disk import snapshots, writer
 from journal.node.disk.capacity import DiskSpace
@@ -68,6 +69,7 @@ class Parts:
     care: DiskRepair
     """Finds and repairs corrupt records."""
     snapshots: SnapshotHost
+    journal_clock: JournalClock
     history: AutoCompactor
     disk_space: DiskSpace
     maintenance: Maintenance
@@ -143,6 +145,7 @@ def build(
         receiver=ForwardReceiver(env, core, space, leader_state),
         care=care,
         snapshots=host,
+        journal_clock=JournalClock(env),
         history=history,
         disk_space=disk_space,
         maintenance=Maintenance(

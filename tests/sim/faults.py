@@ -39,6 +39,7 @@ from synod.testing.sim.faults import (
 from tests.sim.damage import damage, put_back, wipe
 from tests.sim.full_disks import fill_disks
 from tests.sim.members import operate
+from tests.sim.wrong_clocks import wrong_clock
 lazy from tests.sim.world import World
 
 DROPPED_TYPES: tuple[tuple[type, ...], ...] = (
@@ -213,6 +214,7 @@ KINDS: dict[str, Fault] = {
     "client_cut_s": client_cut,
     "pause_node_s": pause_node,
     "clock_jump_s": clock_jump,
+    "wrong_clock_s": wrong_clock,
     "stall_s": stall,
     "transfer_s": transfer,
     "coup_s": coup,

@@ -10,6 +10,7 @@ import sys
 
 from tests.sim import (
     planted_clients,
+    planted_clocks,
     planted_core,
     planted_disks,
     planted_forwarding,
@@ -24,6 +25,7 @@ __all__ = [
     "MUTANTS",
     "hunt",
     "planted_clients",
+    "planted_clocks",
     "planted_core",
     "planted_disks",
     "planted_forwarding",

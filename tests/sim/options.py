@@ -44,6 +44,7 @@ FAULTS = (
     "hung_disk_s",
     "client_cut_s",
     "ambush_s",
+    "wrong_clock_s",
 )
 """The options that enable faults, other than slow disks."""
 
@@ -96,6 +97,8 @@ class Options(Settings):
     snapshot_idle_s: float = 60.0
     retain_revisions: int = 0
     """The leader automatically compacts history older than this many revisions; 0 disables that."""
+    retain_s: float = 0.0
+    """Likewise for history older than this. With both set, whichever keeps more applies."""
     disk_reserve_bytes: int = 4096
     scrub_interval_s: int = 3600
     # Format limits (``FOLD_*``), the same on all nodes.
@@ -118,6 +121,8 @@ class Options(Settings):
     """Mean seconds between disconnections of a client, each for about the TTL of its lease."""
     stall_s: float = 0.0
     """Mean seconds between pauses of the leader, longer than a lease's TTL but too brief for an election."""
+    wrong_clock_s: float = 0.0
+    """Mean seconds between changes of a minority's wall clocks, by hours or years."""
     compact_s: float = 0.0
     outage_s: float = 0.0
     """Mean seconds between outages of one node, so long that its peers trim the log that it needs."""
@@ -307,6 +312,8 @@ def draw(seed: int, *, pressure: bool | None = None, busy: bool = False) -> Opti
     if not any(options.weights):
         options = replace(options, weights=(1,) * len(KINDS))
     options = replace(options, one_address=random.Random(f"synod-sim/address/{seed}").random() < 0.25)
+    if not busy:
+        options = _with_wrong_clocks(options)
     return with_scenarios(options, may_be_fleet=pressure is None)
 
 
@@ -347,6 +354,19 @@ def _with_disks_and_members(options: Options, rng: random.Random) -> Options:
         wiped_returns=not members_s and rng.random() < 0.7,
         full_disk_s=every(0.12, 4, 10),
         disk_reserve_bytes=rng.choice((500, 4096, 20_000)),
+    )
+
+
+def _with_wrong_clocks(options: Options) -> Options:
+    """Add wrong clocks and retention by age to some runs, except those that allow only certain faults."""
+    rng = random.Random(f"synod-sim/wrong-clocks/{options.seed}")
+    if options.keeps_leases or options.fill_disks_s or options.pause_s >= 1 or rng.random() > 0.2:
+        return options
+    return replace(
+        options,
+        wrong_clock_s=round(rng.choice((2, 5)) * options.election_timeout_s, 4),
+        retain_s=rng.choice((1.5, 3.0, 6.0)),
+        clock_jump_s=0.0,  # which would make a majority wrong
     )
 
 

@@ -137,6 +137,7 @@ def _format(options: Options) -> Iterator[None]:
 async def _run_phases(world: World) -> None:
     options = world.options
     stop = trio.Event()
+    world.wrong_clocks.set_at_start()
     async with trio.open_nursery() as clients:
         if options.scenarios:
             clients.start_soon(run_scenarios, world, stop)
@@ -416,6 +417,7 @@ SEEN = {
     "hung disks": "HUNG DISK",
     "lasting faults": "LASTING",
     "imports": "IMPORT",
+    "wrong clocks": "WRONG CLOCK",
 }
 """Events that are counted for the coverage summary, each with the prefix of its log line."""
 

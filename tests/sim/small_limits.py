@@ -62,5 +62,6 @@ def small_config(options: Options, number: int) -> NodeConfig:
         stop_timeout_s=2 * timeout,
         flush_interval_s=options.flush_interval_s,
         retain_revisions=options.retain_revisions,
+        retain_s=options.retain_s,
         pipeline_slots_max=min(options.pipeline_slots, options.window_slots),
     )

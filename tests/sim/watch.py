@@ -128,6 +128,7 @@ class Watch(Observer):
     def started(self, life: Life) -> None:
         self._check_start(life)
         self._world.finality.started(life)
+        self._world.wrong_clocks.started(life)
 
     def _check_start(self, life: Life) -> None:
         node, number = life.node, life.host.number
@@ -184,6 +185,7 @@ class Watch(Observer):
         message = envelope.message
         if isinstance(message, Accept):
             key = (int(message.slot), message.ballot)
+            self._world.wrong_clocks.proposed(message.value)
             if message.inherited:
                 self._inherited.add(key)
             known = self.proposed.setdefault(key, message.value)
@@ -322,6 +324,7 @@ class Watch(Observer):
         self.revisions[slot] = folded.revision
         self._entry_bytes_max = max(self._entry_bytes_max, len(entry) + 64)
         world.digest("fold", slot, folded.chain)
+        world.wrong_clocks.folded(slot, entry, folded.revision)
         kind = kind_of(entry)
         if kind == KIND_MEMBERSHIP:
             self.memberships.append((slot + world.options.window_slots, Membership.unpack(entry[1:])))

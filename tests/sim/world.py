@@ -4,6 +4,7 @@ from synod.testing.sim import world
 from tests.sim.finality import Finality
 from tests.sim.options import Options
 from tests.sim.watch import Watch
+from tests.sim.wrong_clocks import WrongClocks
 
 
 class World(world.World):
@@ -13,5 +14,6 @@ class World(world.World):
     def __init__(self, options: Options, *, trace: bool = False, digest: bool = False) -> None:
         super().__init__(options, trace=trace, digest=digest)
         self.watch, self.finality = Watch(self), Finality(self)
+        self.wrong_clocks = WrongClocks(self)
         self.holders_are_cut_off = False
         """True if a permanent fault has hit a node that lease renewals pass through."""

@@ -11,9 +11,10 @@ from journal.errors import JournalError, Overloaded, RecordDamaged
 from journal.intake.admission import Admission
 from journal.intake.gate import unpack_batch
 from journal.model import retention
+from journal.model.clocks import Bounds
 from journal.model.retention import Retention
 from journal.node.config import Environment
-from journal.node.fold.retention import RevisionAges, expired, sample_times
+from journal.node.fold.retention import HistoryAges, expired, sample_times
 from journal.node.requests.commands import CommandReply
 from journal.offers import Offer, Put, pack_nameless
 from journal.space import Space
@@ -33,8 +34,7 @@ class AutoCompactor:
         self._log = env.log
         self._space = space
         self._admission = admission
-        self._ages = RevisionAges()
-        self._started = env.clock.now(), env.clock.wall_ms()
+        self._ages = HistoryAges(env.clock.now(), env.clock.wall_ms() / 1000)
         self._started_at_slot = space.applied
         self._has_past_ages = not space.applied
         self._is_proposing = False
@@ -102,7 +102,11 @@ class AutoCompactor:
 
     def load_past(self, samples: list[tuple[int, int]]) -> None:
         self._has_past_ages = True
-        self._ages.load_past(samples, *self._started)
+        self._ages.load_past(samples)
+
+    def note_time(self, bounds: Bounds) -> None:
+        """Take note of the time of day by a majority of the voters."""
+        self._ages.note_time(bounds, self._space.revision)
 
     # -- compaction -------------------------------------------------------------------
 

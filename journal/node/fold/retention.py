@@ -1,15 +1,18 @@
 """Computes how much history exceeds the retention limits on age, count and size. PURE.
 
-Ages come from the node's monotonic clock, so a jump of the wall clock while it runs deletes nothing. Only
-revisions from before startup are dated by the log's timestamps, relative to the last of those.
+A revision must be old by two measures. By a majority of the voters' wall clocks, so that no minority can
+delete history. And by this node's monotonic clock, so that neither can a jump of all wall clocks while it
+runs. Revisions from before startup are dated by the log's timestamps.
 """
 
 from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import accumulate
+from math import inf
 from typing import Final
 
 from journal.entries import KIND_OFFERS, kind_of, time_ms_of
+from journal.model.clocks import Bounds
 from journal.model.retention import Retention
 from journal.storage import Reader
 from journal.storage.log import read_value, trimmed_slot
@@ -41,16 +44,20 @@ class RevisionAges:
             if len(notes) > NOTES_MAX:
                 self._thin(now)
 
-    def load_past(self, samples: Sequence[tuple[int, int]], started: float, started_wall_ms: int) -> None:
-        """Add the log's samples for the time before ``started``: (wall clock in ms, revision), in order."""
-        times = list(accumulate((time_ms for time_ms, _revision in samples), max))
-        if times:
-            last = min(samples[-1][0], started_wall_ms)
-            earlier = [
-                (started - max(0, last - time_ms) / 1000, revision)
-                for time_ms, (_, revision) in zip(times, samples, strict=True)
-            ]
-            self._samples[:0] = earlier
+    def add_earlier(self, samples: Sequence[tuple[float, int]]) -> None:
+        """Add (time, revision) of revisions before those noted so far, in order. None of them is taken to be
+        older than the one before it, or younger than the first that was noted."""
+        times = accumulate((time for time, _revision in samples), max)
+        first = self._samples[0][0] if self._samples else inf
+        self._samples[:0] = [
+            (min(time, first), revision) for time, (_, revision) in zip(times, samples, strict=True)
+        ]
+
+    def step_back(self, now: float) -> None:
+        """Date the revisions that a clock has put into the future at ``now``."""
+        index = bisect_right(self._samples, now, key=lambda note: note[0])
+        if index < len(self._samples):
+            self._samples[index:] = [(now, self._samples[-1][1])]
 
     def revision_at(self, time: float) -> int:
         """Return a revision that the journal had reached at ``time``; 0 if none is known."""
@@ -63,6 +70,47 @@ class RevisionAges:
             if following - kept[-1][0] > (now - following) / PRECISION:
                 kept.append(note)
         self._samples = [*kept, self._samples[-1]]
+
+
+class HistoryAges:
+    """The ages of revisions by this node's monotonic clock, and by the voters' wall clocks."""
+
+    def __init__(self, started: float, started_wall_s: float) -> None:
+        self._started, self._started_wall_s = started, started_wall_s
+        self._by_uptime, self._by_voters = RevisionAges(), RevisionAges()
+        self._reached_s = -inf
+        """A time of day that a majority of the voters has reached."""
+
+    def note(self, now: float, revision: int) -> None:
+        """Record that the journal is at ``revision`` at the monotonic time ``now``. Call it on every tick."""
+        self._by_uptime.note(now, revision)
+
+    def note_time(self, bounds: Bounds, revision: int) -> None:
+        """Record that the journal is at ``revision``, and the time by a majority of the voters."""
+        self._reached_s = bounds.earliest
+        self._by_voters.step_back(bounds.latest)
+        self._by_voters.note(bounds.latest, revision)
+
+    def load_past(self, samples: Sequence[tuple[int, int]]) -> None:
+        """Add the log's samples for the time before startup: (wall clock in ms, revision), in order."""
+        dated = [(time_ms / 1000, revision) for time_ms, revision in samples]
+        if dated:
+            self._by_voters.add_earlier(dated)
+            last = min(dated[-1][0], self._started_wall_s)  # the time since then does not count as uptime
+            self._by_uptime.add_earlier(
+                [(self._started - max(0, last - time), revision) for time, revision in dated]
+            )
+
+    def older_than(self, age_s: float, now: float) -> int:
+        """Return a revision that is at least ``age_s`` old; 0 if none is known.
+
+        None is at first: if all clocks were wrong at startup, there is time to correct them.
+        """
+        if now - self._started < age_s / PRECISION:
+            return 0
+        return min(
+            self._by_uptime.revision_at(now - age_s), self._by_voters.revision_at(self._reached_s - age_s)
+        )
 
 
 def sample_times(view: Reader, last: Slot) -> list[tuple[int, int]]:
@@ -79,13 +127,13 @@ def sample_times(view: Reader, last: Slot) -> list[tuple[int, int]]:
     return samples[::-1]
 
 
-def expired(retention: Retention, ages: RevisionAges, now: float, revision: int, compacted: int) -> int:
+def expired(retention: Retention, ages: HistoryAges, now: float, revision: int, compacted: int) -> int:
     """Return the revision to compact to under the age and count limits; 0 if no compaction is due."""
     targets = []
     if retention.revisions:
         targets.append(revision - retention.revisions)
     if retention.hours:
-        targets.append(ages.revision_at(now - retention.hours * 3600))
+        targets.append(ages.older_than(retention.hours * 3600, now))
     target = min(targets, default=0)
     return target if target > compacted + retention.revisions // SLACK else 0
 

@@ -176,6 +176,7 @@ class Link:
             dropped=self._dropped_total,
             round_trips=pings.round_trips,
             is_refused=self._is_refused and not self._connected,
+            clock_s=pings.clock_s,
         )
 
     def _drop(self) -> None:

@@ -3,7 +3,7 @@
 Paxos messages say little about a link, since followers rarely talk to each other. So each
 link carries one ping per second: the sender's clock, which the peer echoes over its own
 stream. A pong shows that both directions work and gives their combined latency, including
-the peer's loop. The result is only reported to operators; no behaviour depends on it.
+the peer's loop. A ping also has the sender's wall clock (``journal.node.clock``).
 """
 
 import time
@@ -13,6 +13,8 @@ from journal.status import LATENCY_BOUNDS_S, Histogram
 
 PING_INTERVAL_S = 1.0
 PONG_TIMEOUT_S = 3.0
+CLOCK_TIMEOUT_S = 10.0
+"""How long a peer's wall clock counts after its last ping."""
 
 
 class PeerPings:
@@ -25,6 +27,8 @@ class PeerPings:
         self._heard_at: float | None = None
         self._ping_at = 0.0
         self._pong: int | None = None
+        self._clock: tuple[float, float] | None = None
+        """When the peer's wall clock last arrived, and what it said."""
 
     @property
     def heard_ago_s(self) -> float | None:
@@ -37,6 +41,15 @@ class PeerPings:
             return None
         return self._round_trip_s
 
+    @property
+    def clock_s(self) -> float | None:
+        """The peer's wall clock now; None if it has not sent it recently."""
+        if self._clock is None:
+            return None
+        arrived_at, said_s = self._clock
+        since_s = time.monotonic() - arrived_at
+        return said_s + since_s if since_s <= CLOCK_TIMEOUT_S else None
+
     def heard(self, parcel: px.Parcel) -> bool:
         """Record the arrival of a message from the peer; return whether it contains a ping to answer."""
         self._heard_at = now = time.monotonic()
@@ -44,6 +57,8 @@ class PeerPings:
             self._pong_at = now
             self._round_trip_s = max(0.0, now - parcel.pong / 1e9)
             self.round_trips.observe(self._round_trip_s)
+        if parcel.time_ms:
+            self._clock = now, parcel.time_ms / 1000
         if parcel.ping:
             self._pong = parcel.ping
         return bool(parcel.ping)
@@ -68,7 +83,7 @@ class PeerPings:
         now = time.monotonic()
         if now >= self._ping_at:
             self._ping_at = now + PING_INTERVAL_S
-            parcel.ping = int(now * 1e9)
+            parcel.ping, parcel.time_ms = int(now * 1e9), max(time.time_ns() // 1_000_000, 1)
         if self._pong is not None:
             parcel.pong = self._pong
             self._pong = None

@@ -29,6 +29,7 @@ from journal.storage.records import (
     number_key,
 )
 from journal.types import NodeId
+from synod.testing.sim.clock import EPOCH_S
 from synod.testing.sim.disk import SimDisk
 from synod.testing.sim.driver import SimDriver
 from synod.testing.sim.machine import Life, Machine
@@ -171,8 +172,14 @@ class Host(Machine):
         self._network.watch.started(life)
 
     def _links(self) -> dict[NodeId, LinkStatus]:
-        link = LinkStatus(connected=True, heard_ago_s=0.0, round_trip_s=2 * self.world.options.latency_s)
-        return {NodeId(number): link for number in self._network.hosts if number != self.number}
+        heard = self.life.peer_clocks if self.life is not None else {}
+        clocks_s = {number: EPOCH_S + trio.current_time() + ms / 1000 for number, ms in heard.items()}
+        round_trip_s = 2 * self.world.options.latency_s
+        return {
+            NodeId(number): LinkStatus(True, 0.0, round_trip_s, clock_s=clocks_s.get(number))
+            for number in self._network.hosts
+            if number != self.number
+        }
 
     @staticmethod
     def _unready(life: Life) -> None:

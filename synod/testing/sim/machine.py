@@ -29,6 +29,8 @@ class Life:
         self.peers: dict[NodeId, str] = {}
         self.callers: set[int] = set()
         """Peers that opened a stream and gave their address. They can be answered even if not members."""
+        self.peer_clocks: dict[int, int] = {}
+        """For each peer that was heard, how far its wall clock then was ahead of the right time, in ms."""
 
 
 class Machine:
@@ -49,7 +51,7 @@ class Machine:
         self._rng = world.rng(f"host/{number}")
         spread = world.options.clock_rates
         rate = 1.0 + self._rng.uniform(-spread, spread)
-        self.clock = SimClock(world, rate, self._rng.randrange(0, 1_000_000))
+        self.clock = SimClock(world, rate, self._rng.randrange(0, 1_000_000) // 100_000)
         self.config = world.options.node_config(number)
         self.incarnation = b""
 

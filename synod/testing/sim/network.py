@@ -185,6 +185,7 @@ class Network:
         if host.is_paused:
             host.hold(lambda: self._deliver(sender, envelope))
             return
+        life.peer_clocks[sender.host.number] = sender.host.clock.wall_offset_ms
         self.streams.pass_on(sender, life, envelope)
 
 

@@ -17,6 +17,7 @@ from journal.types import Slot
 from synod.history.calls import record_calls
 from synod.testing.sim import faults
 from synod.testing.sim.clients import Process
+from synod.testing.sim.clock import EPOCH_S
 from synod.testing.sim.edge import SimConnector
 from synod.testing.sim.machine import Life
 from synod.testing.sim.observer import Observer
@@ -27,8 +28,6 @@ lazy from cluster import keys, offers, records
 lazy from cluster.feed import follow
 lazy from schedulers.sdk import Scheduler
 
-EPOCH_S = 1_800_000_000
-"""The schedulers' wall clock at the start of a run."""
 _SCENARIO_PLACE = -1_000_000
 _NODE_FAULTS: dict[str, faults.Fault] = {
     "partition_s": faults.partition,

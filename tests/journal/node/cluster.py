@@ -234,7 +234,11 @@ class Cluster:
         return int((trio.current_time() + self.skews_s.get(number, 0)) * 1000)
 
     def links(self):
-        return dict.fromkeys(self.nodes, LinkStatus(True, 0.0, None)) if self.has_links else {}
+        heard_ago_s = 0.0 if self.has_links else None
+        return {
+            number: LinkStatus(self.has_links, heard_ago_s, None, clock_s=self.wall_ms(number) / 1000)
+            for number in self.nodes
+        }
 
     async def start(self, *which: int) -> None:
         for number in which or tuple(self.storages):

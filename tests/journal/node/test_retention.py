@@ -6,8 +6,9 @@ import trio
 from cluster.records.events import ROUTED, Routed, rule_key
 from cluster.workload import ClusterWorkload
 from journal.limits import Limits
+from journal.model.clocks import Bounds
 from journal.model.retention import DEFAULTS, KEY, Retention, effective_retention
-from journal.node.fold.retention import NOTES_MAX, PRECISION, RevisionAges, history_bytes_max
+from journal.node.fold.retention import NOTES_MAX, PRECISION, HistoryAges, RevisionAges, history_bytes_max
 from journal.offers import Offer, Put
 from tests.journal.node.cluster import put, running, submit
 from tests.support.journal.timers import timers as timers
@@ -81,9 +82,10 @@ def test_revision_ages_use_bounded_memory_and_are_never_overestimated():
     ],
 )
 def test_wrong_wall_clock_does_not_age_revisions_from_before_startup(times_s, wall_s, older_than_150_s):
-    ages = RevisionAges()
-    ages.load_past([(time * 1000, number) for number, time in enumerate(times_s, 1)], 0.0, wall_s * 1000)
-    assert ages.revision_at(-150) == older_than_150_s
+    ages = HistoryAges(0.0, wall_s)
+    ages.load_past([(time * 1000, number) for number, time in enumerate(times_s, 1)])
+    ages.note_time(Bounds(wall_s + 10, wall_s + 10), len(times_s))
+    assert ages.older_than(160, 10.0) == older_than_150_s
 
 
 def test_history_size_limit_shrinks_with_free_space_and_is_absent_if_retention_is_only_by_age():

@@ -18,12 +18,27 @@ class FakeTime:
     def monotonic(self) -> float:
         return self.now
 
+    def time_ns(self) -> int:
+        return 5_000 * 10**9
+
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> FakeTime:
     fake = FakeTime()
     monkeypatch.setattr(pings, "time", fake)
     return fake
+
+
+def test_ping_tells_the_peers_wall_clock_for_a_while(clock: FakeTime) -> None:
+    here, ping = PeerPings(), px.Parcel()
+    here.heard(px.Parcel(ping=1))  # as from 1.1.0
+    assert here.clock_s is None
+    PeerPings().stamp(ping)
+    here.heard(ping)
+    clock.now += 2
+    assert here.clock_s == 5_002
+    clock.now += pings.CLOCK_TIMEOUT_S
+    assert here.clock_s is None
 
 
 def test_ping_is_sent_each_second_and_its_pong_measures_the_round_trip(clock: FakeTime) -> None:
