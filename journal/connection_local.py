@@ -170,6 +170,7 @@ class LocalConnection:
             await trio.lowlevel.checkpoint()
             if self._closed or self._find() is not node:
                 raise Unavailable(f"the node at {self._endpoint} has stopped")
+            node.check_readable()
             chunk = node.tails.read(after, bytes_max)
             if chunk.last == after:
                 node.check_following()

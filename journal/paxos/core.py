@@ -4,7 +4,8 @@ The core has no clock, no I/O, and no randomness except the ``rng`` passed in. I
 executes the ``Effects`` that ``drain`` returns, and gives it all its inputs through these methods:
 
 * Events: ``step`` (a peer's message), ``tick`` (time), ``hung_up``, ``install`` (a snapshot).
-* Requests: ``propose``, ``read``, ``transfer``, ``notify``, ``excuse``, ``abstain``.
+* Requests: ``propose``, ``read``, ``transfer``, ``notify``, ``excuse``, ``abstain``, ``distrust``,
+  ``stand_aside``.
 * Measurements: ``note_applied``, ``note_disk_state``, ``note_positions``, ``note_disk``,
   ``note_round_trips``.
 
@@ -123,7 +124,7 @@ class Paxos:
         self._prepared = (Ballot.ZERO, Slot(0))
         """(ballot, first slot) of the highest Prepare answered so far. One at or below it is a resend."""
         self.disk_state = DiskState()
-        self._abstains = self._is_backlogged = False
+        self._abstains = self._stands_aside = self._is_backlogged = False
         self._durable: Slot | None = None
         """The chosen prefix that this node would recover after a restart. None: the same as ``chosen``."""
         self._positions: Mapping[NodeId, Reached] = {}
@@ -346,6 +347,20 @@ class Paxos:
         """Set whether this node only votes and never campaigns, as while it awaits or installs a snapshot."""
         self._abstains = abstains
 
+    def distrust(self, node: NodeId, now: float) -> None:
+        """Forget what ``node`` has reported as chosen, and stop waiting for it: it has another history."""
+        self._learner.known.pop(node, None)
+        if self.ballot.node == node:
+            self._learner.announced = Slot(0)
+        self.hung_up(node, now)
+
+    def stand_aside(self, stands_aside: bool, *, resigns: bool, now: float) -> None:
+        """Set whether this node never campaigns, because its history is disputed. With ``resigns``, it also
+        stops leading."""
+        self._now, self._stands_aside = now, stands_aside
+        if resigns and self.role is not Role.FOLLOWER:
+            self._step_down("no majority agrees with its history")
+
     def note_applied(self, durable: Slot, *, is_backlogged: bool) -> None:
         """Record the state machine's progress. ``durable`` is the chosen prefix that this node would recover
         after a restart. ``is_backlogged`` pauses Learn requests while many chosen entries await the fold."""
@@ -484,7 +499,8 @@ class Paxos:
 
     @property
     def _can_campaign(self) -> bool:
-        return self._is_voter and not (self._abstains or self.disk_state.rests or self._timeouts.disk_hangs)
+        has_bad_disk = self.disk_state.rests or self._timeouts.disk_hangs
+        return self._is_voter and not (self._abstains or self._stands_aside or has_bad_disk)
 
     @property
     def _is_healthy(self) -> bool:

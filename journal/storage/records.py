@@ -9,6 +9,8 @@ family     rest of the key             contents
 ``i``                                  identity of the data directory (``identity``)
 ``n``      node                        a peer's incarnation at first contact (``peers``)
 ``d``                                  the reason why peers rejected this node (``peers``)
+``d``      ``:``                       the peers whose chain differs from this node's (``peers``)
+``j``      ``:``                       how far the scrub has come (``repair.scrub``)
 ``j``                                  this node's recent starts and storage positions (``positions``)
 ``u``      node                        the known storage positions of a member
 ``p``                                  the acceptor's promised ballot (``log``)
@@ -58,7 +60,10 @@ from journal.types import Slot
 IDENTITY: Final = b"i"
 PEER: Final = b"n"
 DISOWNED: Final = b"d"
+DISPUTES: Final = DISOWNED + b":"
 STARTS: Final = b"j"
+SCRUBBED: Final = STARTS + b":"
+"""Like the starts, it is local to this node, and is dropped if it is damaged."""
 KNOWN: Final = b"u"
 PROMISED: Final = b"p"
 PROMISED_COPY: Final = b"q"

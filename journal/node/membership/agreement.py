@@ -5,7 +5,6 @@ from typing import Any
 
 from journal.node.config import Environment
 from journal.node.disk.writer import Writer
-from journal.node.fold.tails import TailHub
 from journal.node.membership.incarnations import Identities
 from journal.paxos.core import Paxos
 from journal.paxos.messages import CHAINED_MESSAGES, Compare, Envelope, SnapshotChunk, set_folded
@@ -22,14 +21,12 @@ class Agreement:
         core: Paxos,
         identities: Identities,
         writer: Writer,
-        tails: TailHub,
         wake: Callable[[], None],
     ) -> None:
         self.chains = chains
         self._core, self._identities, self._writer = core, identities, writer
         self._clock, self._log, self._wake = env.clock, env.log, wake
         self._was_in_doubt = False
-        tails.refusal = self.refusal
 
     def refusal(self) -> str:
         """Return why this node serves no client; empty if it does. A disowned one cannot compare its chain."""
