@@ -168,9 +168,11 @@ class Limits:
     scrub_records_per_step: int = 25
     """Records whose checksums are verified in one step of a scrub (the background check for corruption)."""
     scrub_step_ms: int = 50
-    """The pause after each step of a scrub."""
+    """The pause after each step of a scrub, unless the store is too large to finish in time with it."""
     scrub_interval_s: int = 3_600
     """The interval between the starts of two scrubs, unless a scrub takes longer."""
+    scrub_pass_s_max: int = 86_400
+    """The running time within which a scrub finishes, however large the store. It resumes after a restart."""
 
     def validate(self) -> None:
         """Raise ``ValueError`` if a limit is not positive or two limits contradict each other."""

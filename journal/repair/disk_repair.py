@@ -8,7 +8,7 @@ by ``Scrub``, which slowly rereads everything. The response depends on the recor
 * A key space record: the whole key space is distrusted. ``failure`` stops the node, which restarts and
   rebuilds the key space from its log (``rebuild``) or fetches a snapshot.
 * A record of the index of live keys: the index is discarded, and rebuilt in the background.
-* A summary of the log: it is deleted, since readers can do without it.
+* A summary of the log: it is deleted, and written again in the background.
 * The node's identity, or both records of an accepted value: the node stops and must be replaced.
 """
 
@@ -22,6 +22,7 @@ from journal.paxos.messages import AcceptedValue, Envelope, RepairMessage, Show,
 from journal.ports import Log
 from journal.repair.log import LogRepair
 from journal.repair.scrub import Scrub
+from journal.repair.scrub_pace import ScrubPace
 from journal.space.slots import Slots
 from journal.space.versions import Versions
 from journal.storage import Storage, View, Write
@@ -34,12 +35,13 @@ from journal.storage.records import (
     MEMBERSHIP_COPY,
     PROMISED,
     PROMISED_COPY,
+    SCRUBBED,
     SPANS,
     STARTS,
     SUMMARY,
     number_of,
 )
-from journal.types import Ballot, NodeId, Slot
+from journal.types import Ballot, NodeId, Revision, Slot
 
 SPACE_CHECK_INTERVAL_S = 1.0
 
@@ -85,7 +87,10 @@ class DiskRepair:
         """True while less than ``disk_reserve_bytes`` is free. Offers that add data are then refused."""
         self.free_bytes: int | None = None
         self.repair = LogRepair(node, log_store, retry_s)
-        self.scrub = Scrub(storage)
+        self.pace = ScrubPace(storage, limits, now)
+        self.scrub = Scrub(storage, self.pace.cursor)
+        self.lost_summaries: set[Revision] = set()
+        """The last revisions of the summaries that were deleted, for the node to write again."""
         self.found = 0
         """The number of corrupt records found since startup."""
         self._node = node
@@ -93,9 +98,6 @@ class DiskRepair:
         self._limits = limits
         self._log = log
         self._damages: list[RecordDamaged] = []
-        self._scrub_at = now
-        self._pass_began = now
-        self._passes = 0
         self._space_at = now
         log_store.on_damage = self.notice
 
@@ -110,26 +112,23 @@ class DiskRepair:
         self.repair.trimmed(space.slots.first)
         damages, self._damages = self._damages, []
         writes: list[Write] = []
-        for error in damages:
+        for error in {error.key: error for error in damages}.values():  # a crowd may find the same record
             writes.extend(self._repair_record(error, core, space))
         return writes
 
     def is_scrub_due(self, now: float) -> bool:
         """Return whether the next scrub step is due. Steps are rate-limited, with a pause between passes. Do
         not scrub while a snapshot is being installed, when the stored key space is inconsistent."""
-        return now >= self._scrub_at
+        return self.pace.is_due(now)
 
     def scrub_step(self, view: View) -> list[RecordDamaged]:
         """Check the next stored records for corruption, in any thread. Pass the result to ``scrubbed``."""
         return self.scrub.verify_next(view, self._limits.scrub_records_per_step)
 
-    def scrubbed(self, found: list[RecordDamaged], now: float) -> None:
+    def scrubbed(self, found: list[RecordDamaged], size_bytes: int, now: float) -> list[Write]:
+        """Note a step's result in a store of ``size_bytes``; return the writes that record the progress."""
         self._damages.extend(found)
-        self._scrub_at = now + self._limits.scrub_step_ms / 1000
-        if self.scrub.passes != self._passes:
-            self._passes = self.scrub.passes
-            self._scrub_at = max(self._scrub_at, self._pass_began + self._limits.scrub_interval_s)
-            self._pass_began = self._scrub_at
+        return self.pace.stepped(self.scrub.cursor, self.scrub.step_bytes, size_bytes, now)
 
     def _repair_record(self, error: RecordDamaged, core: Core, space: Space) -> list[Write]:
         key = error.key
@@ -145,13 +144,18 @@ class DiskRepair:
                 return self._log_store.membership_repairs()
             except RecordDamaged as both_copies_error:
                 error = both_copies_error
+        if key == SCRUBBED:
+            self._log_damage(error, "it is dropped")
+            return [(key, None)]
         if family in (STARTS, KNOWN):
             self._log_damage(
                 error, "it is dropped: old copies may go unnoticed until the peers report it again"
             )
             return [(key, None)]
         if family == SUMMARY:
-            self._log_damage(error, "it is dropped, since the log has all that it held")
+            self._log_damage(error, "it is rebuilt from the log")
+            if len(key) == 9:
+                self.lost_summaries.add(Revision(number_of(key)))
             return [(key, None)]
         if family == SPANS:
             self._log_damage(error, "it is rebuilt from the keys")

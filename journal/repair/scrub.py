@@ -45,11 +45,13 @@ from journal.storage.records import (
     ENDED,
     HISTORY,
     IDENTIFIER,
+    LOG_FAMILIES,
     NUMBER,
     OUTCOME,
     RECENT,
     STAGED,
     STATE,
+    family_end,
     number_key,
     number_of,
     verify_checksum,
@@ -57,9 +59,14 @@ from journal.storage.records import (
 from journal.storage.state import read_state, unpack_state
 from journal.types import Slot
 
+FIRST_KEY = b"\0"
 SCRUB_BYTES_PER_STEP = 1024 * 1024
+GROWING_FAMILIES = (*LOG_FAMILIES, ENDED, HISTORY, RECENT)
+"""The families to whose end every commit adds."""
 ENDED_BYTES = 64
 """Approximate size of an entry in a slot's list of superseded versions. The scrub counts each as a record."""
+RECORD_BYTES = 11
+"""The least that LevelDB stores for a record besides its value. Keys share their prefixes."""
 LOOKUPS_PER_RECORD = 8
 """A step also ends after this many lookups for each record that it may check. One record can imply many."""
 
@@ -89,11 +96,17 @@ class _MeteredView:
 class Scrub:
     """Checks all stored records for corruption in key order, some at a time."""
 
-    def __init__(self, storage: Storage) -> None:
+    def __init__(self, storage: Storage, cursor: bytes = FIRST_KEY) -> None:
         self.passes = 0
         """The number of completed scans of all records."""
+        self.cursor = cursor
+        """The key at which the scan goes on."""
+        self.step_bytes = 0
+        """How much of the store's size the last step has covered, at least."""
         self._storage = storage
-        self._cursor = b"\0"
+        self._last_key = b""
+        """The last key of the cursor's family when the scan reached it. Later ones wait for the next pass, or
+        it would never get past a growing log."""
 
     def step(self, records_max: int) -> list[RecordDamaged]:
         """Verify the next records, and return the errors found."""
@@ -106,14 +119,16 @@ class Scrub:
     def verify_next(self, view: View, records_max: int) -> list[RecordDamaged]:
         """Verify the next records in the storage snapshot ``view``. May run in another thread."""
         errors: list[RecordDamaged] = []
-        size = count = 0
+        size = count = self.step_bytes = 0
         index, metered = StoredIndex(view), _MeteredView(view)
-        for key, value in islice(view.iterate(self._cursor, None), records_max):
-            self._cursor = key + b"\0"
+        for key, value in islice(view.iterate(self.cursor, None), records_max):
+            self.cursor = key + b"\0"
             count += 1
             size += len(value)
-            if key[:1] == STAGED:  # a staged snapshot is verified as a whole before it is used
-                self._cursor = bytes([STAGED[0] + 1])
+            self.step_bytes += len(value) + RECORD_BYTES
+            # A staged snapshot is verified as a whole before it is used.
+            if key[:1] == STAGED or self._is_appended(view, key):
+                self.cursor = family_end(key[:1])
                 break
             try:
                 payload = verify_checksum(key, value)
@@ -130,8 +145,16 @@ class Scrub:
                 break
         if count == 0:
             self.passes += 1
-            self._cursor = b"\0"
+            self.cursor, self._last_key = FIRST_KEY, b""
         return errors
+
+    def _is_appended(self, view: View, key: bytes) -> bool:
+        family = key[:1]
+        if family not in GROWING_FAMILIES:
+            return False
+        if self._last_key[:1] != family:
+            self._last_key, _value = next(view.iterate(key, family_end(family), reverse=True))
+        return key > self._last_key
 
 
 def missing_records(view: View, key: bytes, sealed: bytes, payload: bytes) -> Iterator[RecordDamaged]:

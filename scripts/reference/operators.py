@@ -85,7 +85,7 @@ TUNING = {
     *("snapshot_chunk_bytes_max", "snapshot_step_records", "scrub_records_per_step", "scrub_step_ms"),
     *("entry_offers_max", "entry_bytes_max", "late_bytes", "log_reach_bytes", "tail_recent_bytes_max"),
     *("lease_looks_max", "peer_queue_bytes_max", "write_queue_bytes_max", "space_cache_records_max"),
-    *("scrub_interval_s", "progress_ms"),
+    *("scrub_interval_s", "scrub_pass_s_max", "progress_ms"),
 }
 """The portions in which a node does its work. No user sets one or runs into one, so they are not listed."""
 OPTION_DEFAULTS = {

@@ -16,8 +16,8 @@ from journal.node.disk.reclaim import Reclaimer
 from journal.node.disk.snapshots import SnapshotHost
 from journal.node.disk.writer import Writer
 from journal.node.fold.compaction import AutoCompactor
-from journal.node.fold.log_index import FoldedLog
 from journal.node.fold.summarizer import Summarizer
+from journal.node.fold.tails import TailHub
 from journal.node.membership.leader_state import LeaderState
 from journal.node.requests.commands import CommandReply
 from journal.paxos.core import Paxos
@@ -67,7 +67,7 @@ class Maintenance:
         snapshots: SnapshotHost,
         history: AutoCompactor,
         disk_space: DiskSpace,
-        folded_log: FoldedLog,
+        folded_log: TailHub,
     ) -> None:
         config = env.config
         self._config = config
@@ -92,6 +92,7 @@ class Maintenance:
         self._loaded_index: LiveKeys | None = None
         self._building_since: float | None = None
         self._folded_log = folded_log
+        folded_log.summaries.on_damage = care.notice
         self._summarizer = Summarizer(space, folded_log)
         self._summarizing_since: float | None = None
         self._copy_at = self._copy_round_at = 0.0
@@ -135,7 +136,10 @@ class Maintenance:
                 # Open the view now: a moment later a snapshot may have partly replaced the key space.
                 with closing(storage.view()) as view:
                     damaged = await storage.aside(partial(disk_repair.scrub_step, view))
-                disk_repair.scrubbed([] if catch_up.is_installing else damaged, self._clock.now())
+                now, damaged = self._clock.now(), [] if catch_up.is_installing else damaged
+                self._writer.space(disk_repair.scrubbed(damaged, self._disk_space.size_bytes, now), now)
+                if disk_repair.is_scrub_due(now):  # a large store needs several steps in a tick
+                    self._is_due.set()
 
     async def _measure(self) -> None:
         storage, disk_space, compactor = self._storage, self._disk_space, self._compactor
@@ -221,6 +225,8 @@ class Maintenance:
         return self._disk_space.spare_bytes > self._config.limits.disk_reserve_bytes // 4
 
     def _summarize(self, now: float) -> None:
+        while lost := self._disk_repair.lost_summaries:
+            self._writer.space(self._summarizer.rewind(lost.pop()), now)
         if not self._has_room_for_summaries:
             return
         summarizer, flushed, began = self._summarizer, self._writer.flushed, self._clock.now()

@@ -8,12 +8,13 @@ entry is. Large slots get no summary: they are cheap to read for their size, and
 busy journal.
 
 The ``summarizer`` writes them in the background. A summary is optional: where one is missing or damaged,
-readers pass over the log (``log_index``). It is deleted with its first slot, since it may hold values.
+readers pass over the log (``log_index``), and a damaged one is written again. It is deleted with its first
+slot, since it may hold values.
 """
 
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
 from typing import Any, Final, cast
 
@@ -92,6 +93,7 @@ class Summaries:
     """Reads the stored summaries, through a cache that all readers share."""
 
     def __init__(self, space: Space) -> None:
+        self.on_damage: Callable[[RecordDamaged], None] = lambda error: None
         self._space = space
         self._cache: SpanCache[Summary] = SpanCache(CACHE_BYTES_MAX)
 
@@ -107,7 +109,8 @@ class Summaries:
         for key, raw in self._space.reader.iterate(number_key(SUMMARY, revision), family_end(SUMMARY)):
             try:
                 summary = self._load(verify_checksum(key, raw))
-            except RecordDamaged:
+            except RecordDamaged as damage:
+                self.on_damage(damage)
                 break
             # If the summarizer lost its position, a cached summary may start there but end earlier.
             if summary is None or summary.last < revision:

@@ -28,6 +28,7 @@ from journal.storage.records import (
     SUMMARIZED,
     SUMMARY,
     number_key,
+    number_of,
     verify_checksum,
     with_checksum,
 )
@@ -196,6 +197,17 @@ class Summarizer:
                 return [*self._overlapped_by(run), run.record(), self._save(run.last_slot)]
         done = self._read if self._run is None else self._run.first_slot - 1
         return [self._save(done)] if done - self._saved >= RUN_SLOTS_MAX else []
+
+    def rewind(self, last: Revision) -> list[Write]:
+        """Go back to write the summary that ended at ``last`` again; return the record of the position."""
+        space = self._space
+        if space.slots.base < last <= space.revision:
+            before = space.reader.iterate(SUMMARIZED, number_key(SUMMARY, last), reverse=True)
+            covered = max(number_of(next(before, (SUMMARIZED, b""))[0]), space.slots.base)
+            slot = space.slots.of_revision(Revision(covered + 1)) - 1
+            if slot < self._read:
+                self._read, self._run, self._saved = slot, None, min(slot, self._saved)
+        return [self._save(self._saved)]
 
     def _read_slots(self, flushed: Slot) -> None:
         """Add the next slots to the run, until it closes at the latest."""

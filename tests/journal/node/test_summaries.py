@@ -24,7 +24,7 @@ from journal.storage.records import (
     with_checksum,
 )
 from tests.journal.node.cluster import running
-from tests.journal.node.test_disk import OFTEN, damage, fill, storage_of
+from tests.journal.node.test_disk import OFTEN, damage, storage_of
 from tests.journal.node.test_shared_passes import EtcdWatch, Journal, restarted
 from tests.journal.node.test_snapshots import SMALL, compact, load, trimmed
 
@@ -525,12 +525,18 @@ async def test_nodes_store_summaries_and_delete_them_with_the_log_or_for_a_snaps
         await cluster.until(lambda: stored(cluster.storages[lagging]) == [185])
 
 
-async def test_scrub_drops_a_damaged_summary_while_the_node_runs(autojump_clock, monkeypatch):
+@pytest.mark.parametrize("place", [0, 1, -1])
+@pytest.mark.parametrize("finder", ["scrub", "reader"])
+async def test_damaged_summary_is_written_again(autojump_clock, monkeypatch, finder, place):
     monkeypatch.setattr(summarizer, "RUN_SLOTS_MAX", 5)
-    async with running(1, OFTEN) as cluster:
-        await fill(cluster)
-        storage = storage_of(cluster, 1)
-        await cluster.until(lambda: stored(storage))
-        damage(storage, key := number_key(SUMMARY, stored(storage)[0]))
-        await cluster.until(lambda: storage.get(key) is None)
-        assert not cluster.failures
+    async with running(1, OFTEN if finder == "scrub" else None) as cluster:
+        await load(cluster, 20)
+        node, storage = cluster.nodes[1], storage_of(cluster, 1)
+        await cluster.until(lambda: len(stored(storage)) == 4 and node.parts.care.scrub.passes)
+        last = stored(storage)[place]
+        intact = storage.get(key := number_key(SUMMARY, last))
+        damage(storage, key)
+        if finder == "reader":
+            assert node.tails.summaries.reaching(last) is None
+        await cluster.until(lambda: storage.get(key) == intact)
+        assert stored(storage) == [5, 10, 15, 20] and node.parts.care.found and not cluster.failures

@@ -10,6 +10,7 @@ from journal.errors import RecordDamaged
 from journal.limits import Limits
 from journal.offers import Delete, LeaseGrant, Offer, Put
 from journal.repair.scrub import Scrub
+from journal.repair.scrub_pace import SAVE_S
 from journal.storage.memory import MemoryStorage
 from journal.storage.records import (
     ACCEPTED,
@@ -21,6 +22,8 @@ from journal.storage.records import (
     OUTCOME,
     RECENT,
     family_end,
+    number_key,
+    with_checksum,
 )
 from journal.types import Revision
 from tests.journal.node.cluster import Cluster, put, running, submit
@@ -119,3 +122,42 @@ async def test_scrub_detects_missing_records(autojump_clock: MockClock, family: 
         slot = next(iter(storage.iterate(ACCEPTED, family_end(ACCEPTED))))[0][1:]
         storage.write_now([(ACCEPTED + slot, None), (IDENTIFIER + slot, None)], sync=True)
         assert [error.key for error in sweep(storage)] == [ACCEPTED + slot]
+
+
+async def load_keys(cluster: Cluster, count: int) -> None:
+    leader = await cluster.leader()
+    await submit(leader, Offer(tuple(Put(b"%05d" % key, b"value") for key in range(count))))
+    await cluster.kill(1)
+    await cluster.start(1)
+
+
+async def test_pass_over_a_store_too_large_for_its_pauses_ends_in_time(autojump_clock: MockClock) -> None:
+    async with running(1, Limits(scrub_records_per_step=2, scrub_pass_s_max=10)) as cluster:
+        await load_keys(cluster, 1_000)  # with a pause after each step, they take minutes
+        began = trio.current_time()
+        await cluster.until(lambda: cluster.nodes[1].parts.care.scrub.passes, within_s=10)
+        assert trio.current_time() - began > 3
+
+
+async def test_pass_ends_although_the_node_keeps_restarting(autojump_clock: MockClock) -> None:
+    async with running(1, Limits(scrub_records_per_step=2)) as cluster:
+        await load_keys(cluster, 300)
+        for _start in range(6):
+            await trio.sleep(SAVE_S + 2)
+            if cluster.nodes[1].parts.care.scrub.passes:
+                break
+            await cluster.kill(1)
+            await cluster.start(1)
+        else:
+            pytest.fail("no pass has ended")
+        assert _start > 1
+
+
+def test_pass_gets_beyond_a_log_that_grows_faster_than_it_is_checked() -> None:
+    storage = MemoryStorage()
+    scrub = Scrub(storage)
+    for slot in range(0, 100, 10):
+        keys = [number_key(ACCEPTED, slot + more) for more in range(10)]
+        storage.write_now([(key, with_checksum(key, b"")) for key in keys], sync=True)
+        assert not scrub.step(3)
+    assert scrub.passes or scrub.cursor >= family_end(ACCEPTED)
