@@ -14,7 +14,6 @@ record holds the ``Phase``, which determines what happens after a restart:
 
 import enum
 from collections.abc import Iterator
-from itertools import islice
 from typing import NamedTuple
 
 import msgpack
@@ -23,6 +22,7 @@ from journal.errors import ProtocolViolation, RecordDamaged
 from journal.paxos.messages import SnapshotAsk, SnapshotChunk
 from journal.snapshots.records import Digest, Record, Trailer, check_chunk, pack_record
 from journal.storage import Reader, Storage, Write
+from journal.storage.batches import in_batches
 from journal.storage.records import STAGED, STATE, TRANSFER, family_end, verify_checksum, with_checksum
 from journal.storage.state import unpack_state
 from journal.types import NodeId
@@ -124,16 +124,15 @@ class StagedVerifier:
         self._state: bytes | None = None
 
     def step(self, records_max: int) -> bool:
-        """Verify up to ``records_max`` more records, and return True once the whole snapshot is verified.
+        """Verify a batch of up to ``records_max`` records; return True once the whole snapshot is verified.
         Raises ``ProtocolViolation`` or ``RecordDamaged`` if verification fails."""
-        count = 0
-        for key, value in islice(self._records, records_max):
+        batch = next(in_batches(self._records, records_max), [])
+        for key, value in batch:
             verify_checksum(key, value)
             self._digest.add(key, pack_record(key, value))
             if key == STATE:
                 self._state = value
-            count += 1
-        if count == records_max:
+        if batch:
             return False
         self._conclude()
         return True

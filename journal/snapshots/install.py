@@ -18,12 +18,10 @@ from journal.limits import Limits
 from journal.snapshots.fetch import Phase, Transfer, staged
 from journal.snapshots.records import FAMILIES, Trailer
 from journal.storage import Storage, Write
+from journal.storage.batches import in_batches
 from journal.storage.log import trimmed_write
 from journal.storage.records import ENDED, LOG_FAMILIES, SPANS, STAGED, STATE, SUMMARY, family_end, number_key
 from journal.storage.usage import Sized
-
-STEP_BYTES = 4 * 1024 * 1024
-"""The size limit of an installation's write batches. LevelDB holds a batch in memory, and twice on disk."""
 
 
 def installation(storage: Storage, end: Trailer, records_max: int) -> Iterator[list[Write]]:
@@ -32,8 +30,7 @@ def installation(storage: Storage, end: Trailer, records_max: int) -> Iterator[l
     for start, stop in replaced_ranges(end):
         yield from removals(storage, start, stop, records_max)
     state: bytes | None = None
-    records = staged(storage)
-    while batch := _next_batch(records, records_max):
+    for batch in in_batches(staged(storage), records_max):
         if batch[-1][0] == STATE:  # its key sorts last
             state = batch.pop()[1]
         yield list(batch)
@@ -51,16 +48,6 @@ def replaced_ranges(end: Trailer) -> list[tuple[bytes, bytes]]:
     """Return the storage ranges that installing a snapshot deletes: the key space, and the log up to it."""
     whole = [(family, family_end(family)) for family in (*FAMILIES, ENDED, SPANS, SUMMARY)]
     return whole + [(family, number_key(family, end.slot + 1)) for family in LOG_FAMILIES]
-
-
-def _next_batch(records: Iterator[tuple[bytes, bytes]], records_max: int) -> list[tuple[bytes, bytes]]:
-    batch, size = [], 0
-    for record in islice(records, records_max):
-        batch.append(record)
-        size += len(record[1])
-        if size >= STEP_BYTES:
-            break
-    return batch
 
 
 def removals(storage: Storage, start: bytes, stop: bytes, records_max: int) -> Iterator[list[Write]]:

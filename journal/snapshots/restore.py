@@ -32,7 +32,6 @@ import secrets
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import sha256
-from itertools import islice
 from pathlib import Path
 
 import trio
@@ -47,6 +46,7 @@ from journal.snapshots.origin import Origin, write_origin
 from journal.space import Space
 from journal.space.record import ABSENT, succeed
 from journal.storage import Storage, Write
+from journal.storage.batches import in_batches
 from journal.storage.identity import open_folder
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.log import trimmed_write
@@ -206,7 +206,7 @@ async def _copy(file: Path, storage: Storage) -> None:
     """Store all records of the snapshot ``file`` except the memberships. The state record sorts last."""
     with reading(file) as reader:
         records = (record for record in reader.records() if record[0][:1] not in _DROPPED)
-        while batch := list(islice(records, BATCH_RECORDS)):
+        for batch in in_batches(records, BATCH_RECORDS):
             for key, value in batch:
                 verify_checksum(key, value)
             await storage.write(batch, sync=False)
@@ -249,7 +249,7 @@ async def _copy_at_revision(file: Path, storage: Storage, at: Revision, raise_by
     try:
         await _copy(file, whole)
         records = past(whole, at, raise_by)
-        while batch := list(islice(records, BATCH_RECORDS)):
+        for batch in in_batches(records, BATCH_RECORDS):
             await storage.write(batch, sync=False)
         state = read_state(storage)
         assert state is not None

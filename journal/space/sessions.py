@@ -30,9 +30,11 @@ Each batch has one record, under (client, slot, batch), with its verdicts and th
 Records are deleted as the session's floor passes them; the newest is kept.
 """
 
+from array import array
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Sequence
+from itertools import accumulate
 from struct import Struct
 from typing import Any
 
@@ -45,6 +47,27 @@ from journal.storage import Write
 from journal.storage.records import SESSION, with_checksum
 
 _PLACE = Struct(">QI")  # slot, batch
+_UNPACKED_MAX = 2
+"""So few verdicts take no less memory when they are packed."""
+_BUCKET_BITS = 9
+"""Batches with gaps in their sequence numbers are found by all but this many low bits of a number."""
+
+
+class _PackedVerdicts:
+    """A batch's verdicts in about the bytes that the sessions' limit counts. Objects take far more."""
+
+    __slots__ = ("_data", "_starts")
+
+    def __init__(self, raw_verdicts: Sequence[Any]) -> None:
+        packed = list(map(msgpack.Packer().pack, raw_verdicts))
+        self._data = b"".join(packed)
+        self._starts = array("I", accumulate(map(len, packed), initial=0))
+
+    def __getitem__(self, index: int) -> Verdict:
+        return verdict_from_raw(msgpack.unpackb(self._data[self._starts[index] : self._starts[index + 1]]))
+
+
+_Verdicts = Sequence[Verdict] | _PackedVerdicts
 
 
 class _Chunk:
@@ -53,14 +76,16 @@ class _Chunk:
 
     __slots__ = ("last", "record", "sequences", "size", "verdicts")
 
-    def __init__(
-        self, record: bytes, sequences: Sequence[int], verdicts: Sequence[Verdict], size: int
-    ) -> None:
+    def __init__(self, record: bytes, sequences: Sequence[int], verdicts: _Verdicts, size: int) -> None:
         self.record = record
-        self.sequences = sequences
+        self.sequences = sequences if isinstance(sequences, range) else array("Q", sequences)
         self.verdicts = verdicts
         self.size = size
         self.last = sequences[-1] if sequences else -1
+
+    @property
+    def buckets(self) -> set[int]:
+        return {sequence >> _BUCKET_BITS for sequence in self.sequences}
 
 
 class Session:
@@ -77,10 +102,10 @@ class Session:
         self.size = 0
         self.chunks: list[_Chunk] = []  # not a deque, which takes 600 bytes: most sessions have one chunk
         # Verdicts by sequence: chunks of consecutive sequences never overlap, so a bisection of
-        # their first ones finds them; the others are in a dict.
+        # their first ones finds them; the others are listed by bucket.
         self._firsts: list[int] = []
         self._dense: list[_Chunk] = []
-        self._sparse: dict[int, Verdict] = {}
+        self._sparse: dict[int, list[_Chunk]] = {}
 
     def find(self, sequence: int) -> Verdict | None:
         """Return the verdict of ``sequence``: ``EXPIRED`` if already acknowledged, None if undecided."""
@@ -93,7 +118,13 @@ class Session:
             chunk = self._dense[index]
             if sequence <= chunk.last:
                 return chunk.verdicts[sequence - chunk.sequences[0]]
-        return self._sparse.get(sequence)
+        for chunk in self._sparse.get(sequence >> _BUCKET_BITS, ()):
+            if (
+                sequence <= chunk.last
+                and chunk.sequences[index := bisect_left(chunk.sequences, sequence)] == sequence
+            ):
+                return chunk.verdicts[index]
+        return None
 
     def add(self, chunk: _Chunk) -> None:
         self.chunks.append(chunk)
@@ -104,7 +135,8 @@ class Session:
             self._firsts.insert(index, first)
             self._dense.insert(index, chunk)
         else:
-            self._sparse.update(zip(chunk.sequences, chunk.verdicts, strict=True))
+            for bucket in chunk.buckets:
+                self._sparse.setdefault(bucket, []).append(chunk)
 
     def drop_acknowledged(self) -> list[_Chunk]:
         """Remove and return the oldest chunks, up to the first that has a verdict from ``floor`` on."""
@@ -118,8 +150,10 @@ class Session:
                 index = bisect_left(self._firsts, chunk.sequences[0])
                 del self._firsts[index], self._dense[index]
             else:
-                for sequence in chunk.sequences:
-                    del self._sparse[sequence]
+                for bucket in chunk.buckets:
+                    self._sparse[bucket].remove(chunk)
+                    if not self._sparse[bucket]:
+                        del self._sparse[bucket]
         del self.chunks[: len(dropped)]
         return dropped
 
@@ -205,6 +239,7 @@ class Sessions:
         if last > session.last:
             session.last = last
         dense, first_revision = _compress(sequences, verdicts)
+        raw_verdicts = [] if first_revision else [verdict_to_raw(verdict) for verdict in verdicts]
         payload = msgpack.packb(
             [
                 session.floor,
@@ -212,15 +247,17 @@ class Sessions:
                 revision,
                 [sequences[0], len(sequences)] if dense is not None else list(sequences),
                 dense is not None,
-                first_revision or [verdict_to_raw(verdict) for verdict in verdicts],
+                first_revision or raw_verdicts,
                 session.opened,
             ]
         )
         record = b"%c%c%b%b" % (SESSION, len(client), client, _PLACE.pack(*place))
         writes.append((record, with_checksum(record, payload)))
-        kept: Sequence[Verdict] = verdicts
+        kept: _Verdicts = verdicts
         if first_revision:
             kept = range(first_revision, first_revision + len(verdicts))
+        elif len(verdicts) > _UNPACKED_MAX:
+            kept = _PackedVerdicts(raw_verdicts)
         chunk = _Chunk(record, sequences if dense is None else dense, kept, len(payload))
         session.add(chunk)
         self._bytes += chunk.size
@@ -243,7 +280,7 @@ class Sessions:
             try:
                 floor, last, revision, sequences, is_dense, verdicts, opened = msgpack.unpackb(payload)
                 chunk = _restored(key, sequences, is_dense, verdicts, len(payload))
-            except (ValueError, TypeError) as error:
+            except (ValueError, TypeError, OverflowError) as error:
                 raise RecordDamaged(key, f"it does not decode: {error}") from error
             session = self._sessions.pop(client, None) or Session(floor, opened)
             self._sessions[client] = session
@@ -272,4 +309,7 @@ def _restored(record: bytes, sequences: Any, is_dense: bool, verdicts: Any, size
         sequences = range(sequences[0], sequences[0] + sequences[1])
     if type(verdicts) is int:
         return _Chunk(record, sequences, range(verdicts, verdicts + len(sequences)), size)
-    return _Chunk(record, sequences, [verdict_from_raw(raw) for raw in verdicts], size)
+    decoded = [verdict_from_raw(raw) for raw in verdicts]  # which also validates them
+    return _Chunk(
+        record, sequences, _PackedVerdicts(verdicts) if len(decoded) > _UNPACKED_MAX else decoded, size
+    )

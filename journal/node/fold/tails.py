@@ -12,6 +12,7 @@ both from the entry and the outcome that the fold recorded for it.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from journal.commits import Commit, Interest, accepted_offers, outcome_head
@@ -22,12 +23,27 @@ from journal.node.fold.log_index import LogIndex, Step
 from journal.node.fold.summaries import Summaries, in_ranges
 from journal.node.fold.summarizer import RUN_SLOTS_MAX
 from journal.node.fold.watches import Ranges, Watch, Watches
+from journal.offer_parts import MUTATIONS, OFFERS
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
-from journal.space.passes import FoldedSlot, read_on, small_entries, stored_entry, stored_slot, stored_slots
+from journal.space.passes import (
+    CHANGE_BYTES,
+    FoldedSlot,
+    read_on,
+    small_entries,
+    stored_entry,
+    stored_slot,
+    stored_slots,
+)
 from journal.storage.log import LogStore
 from journal.types import Revision, Slot
+from journal.util.lru import LruCache
 
+SLOT_BYTES = 400
+"""Python's memory overhead for a slot in the buffer of recent slots."""
+DECODED_FACTOR = 2
+"""The decoded commits of recent slots may take this many times ``tail_recent_bytes_max``. Small changes grow
+tenfold or more when they are decoded, so not all that are buffered stay decoded."""
 LABELS_MAX = 50_000
 """Size of the cache of offer labels by revision, which rejections use to name the conflicting offer."""
 
@@ -47,6 +63,7 @@ SUMMARIZED_PER_KEY, FEW_KEYS_MIN = 256, 8
 """A tail has few keys if it has less than one for so many revisions of lag, or than this minimum."""
 FEW_CHANGES_DIVISOR, FEW_RANGES_MAX = 32, 16
 """It has few changes if it has at most 1/N of those in the next summary."""
+_MUTATIONS = itemgetter(MUTATIONS)
 
 
 class TailChunk(NamedTuple):
@@ -69,6 +86,10 @@ class TailHub:
         self._recent: deque[FoldedSlot] = deque()
         self._recent_by_slot: dict[int, FoldedSlot] = {}
         self._recent_bytes = 0
+        self._changes: dict[int, int] = {}
+        """For the recent slots that may have more changes than revisions: about how many."""
+        self._decoded: LruCache[int, FoldedSlot] = LruCache(DECODED_FACTOR * limits.tail_recent_bytes_max)
+        """Readers' copies of recent slots. A slot keeps its commits once it is decoded."""
         self._flushed = space.applied
         self._labels: dict[int, str] = {}
         self._offers: tuple[int, list[Any]] = 0, []
@@ -117,7 +138,10 @@ class TailHub:
         recent.offset = recent.size + (self._recent[-1].offset if self._recent else 0)
         self._recent.append(recent)
         self._recent_by_slot[folded.slot] = recent
-        self._recent_bytes += recent.size
+        self._recent_bytes += SLOT_BYTES + recent.size
+        mutations = sum([sum(map(len, map(_MUTATIONS, batch[OFFERS]))) for batch in folded.batches])
+        if (changes := max(mutations, len(self._space.changed.records))) > folded.revision - folded.before:
+            self._changes[folded.slot] = changes
         self._trim()
         self._published = folded.revision
         for text, wake in self.mentions.items():
@@ -144,6 +168,8 @@ class TailHub:
         self._log = log
         self._recent.clear()
         self._recent_by_slot.clear()
+        self._changes.clear()
+        self._decoded = LruCache(DECODED_FACTOR * self._limits.tail_recent_bytes_max)
         self._index = LogIndex(self, self.summaries)
         self._lagging = dict.fromkeys(self._lagging, False)
         self._recent_bytes = 0
@@ -168,7 +194,19 @@ class TailHub:
             and self._recent_bytes > self._limits.tail_recent_bytes_max
             and recent[0].slot <= self._flushed
         ):
-            self._recent_bytes -= self._recent_by_slot.pop(recent.popleft().slot).size
+            slot = recent.popleft().slot
+            self._recent_bytes -= SLOT_BYTES + self._recent_by_slot.pop(slot).size
+            self._changes.pop(slot, None)
+            self._decoded.pop(slot)
+
+    def _for_reader(self, slot: int) -> FoldedSlot:
+        """Return a recent slot as a copy, which readers may decode."""
+        if (copy := self._decoded.get(slot)) is None:
+            recent = self._recent_by_slot[slot]
+            copy = FoldedSlot(recent.slot, recent.first, recent.last, recent.entry, recent.outcome)
+            changes = self._changes.get(slot, recent.last + 1 - recent.first)
+            self._decoded.put(slot, copy, SLOT_BYTES + recent.size + CHANGE_BYTES * changes)
+        return copy
 
     def label_of(self, revision: Revision) -> str:
         """Return the label of the offer that created ``revision``. Empty if the log no longer has it, or if
@@ -425,7 +463,9 @@ class TailHub:
 
     def slot_at(self, slot: int) -> FoldedSlot:
         """Return a slot that is known to have made revisions. Raises ``RecordDamaged``."""
-        return self._recent_by_slot.get(slot) or stored_slot(self._log, self._space.reader, slot)
+        if slot in self._recent_by_slot:
+            return self._for_reader(slot)
+        return stored_slot(self._log, self._space.reader, slot)
 
     def entry_at(self, slot: int) -> bytes:
         recent = self._recent_by_slot.get(slot)
@@ -445,4 +485,4 @@ class TailHub:
             return
         for slot in range(max(first, stored + 1), last + 1):
             if slot in self._recent_by_slot:
-                yield self._recent_by_slot[slot]
+                yield self._for_reader(slot)

@@ -3,7 +3,8 @@
 import asyncio
 import hashlib
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
+from math import inf
 from typing import Final
 
 from journal.errors import JournalError, OfferInvalid, Overloaded, Unavailable
@@ -35,13 +36,15 @@ from journal.space.work import Steps
 RETRY_S: Final = 7.0
 """Time limit for retrying a request whose offers keep conflicting with other writes."""
 LONG_READS_MAX: Final = 4
-"""Limit on concurrent reads of over ``STEP_KEYS`` keys. Each may hold a whole response in memory."""
+"""Limit on concurrent reads of over ``STEP_KEYS`` keys."""
 LONG_READS_HOLDING_MAX: Final = 32
 """Multi-page reads that keep their first page in memory while queued. Later ones drop it, and start again."""
 LONG_READS_BEGUN_MAX: Final = 2_048
 """Limit on multi-page reads, running and queued together."""
 LONG_READ_S: Final = 15.0
 """Timeout of a long read, queueing included: a JSON gateway client may have disconnected unnoticed."""
+HUGE_BYTES: Final = 8 * 1024 * 1024
+"""Only one read at a time grows beyond this, since a response may take eight times its size in memory."""
 LARGE_BYTES: Final = 128 * 1024
 BUFFER_WAIT_S: Final = 5.0
 """How long a large response waits for send buffer space. Clients that free none by then count as stalled."""
@@ -65,6 +68,7 @@ class Backend:
         self._offers = Offers(edge)
         self._long_reads = asyncio.Semaphore(LONG_READS_MAX)
         self._long_reads_begun = 0
+        self._huge_read = asyncio.Lock()
         self._buffer_space_lock = asyncio.Lock()
         self._deferred_lock = asyncio.Lock()
         self._stalled_bytes = 0
@@ -132,12 +136,13 @@ class Backend:
     async def run[T](
         self,
         begin: Callable[[], Steps[T]],
-        size_of: Callable[[T], int] | None = None,
+        size: Callable[[], int] = lambda: 0,
         *,
         is_scan: bool = False,
     ) -> T:
         """Run the generator that ``begin`` makes to its end, yielding to the event loop between steps, and
-        return its value. After a multi-step run, also wait for send buffer space for that value's size."""
+        return its value. After a multi-step run, also wait for send buffer space for that value.
+        ``size`` returns the bytes that it has so far."""
         results: list[T] = []
         steps = begin()
 
@@ -147,6 +152,12 @@ class Backend:
             if not results and self._long_reads_begun >= LONG_READS_HOLDING_MAX:
                 steps = begin()
 
+        async def more_steps(bytes_max: float) -> None:
+            while not results and size() <= bytes_max:
+                await asyncio.sleep(0)
+                self.node.check_readable()
+                _run_steps(steps, results)
+
         if is_scan:  # later steps are limited by ``LONG_READS_MAX``
             await self.edge.read_in_share(0, first_step)
         else:
@@ -155,11 +166,10 @@ class Backend:
             try:
                 with self._counted_as_long():
                     async with asyncio.timeout(LONG_READ_S), self._long_reads:
-                        while not results:
-                            await asyncio.sleep(0)
-                            self.node.check_readable()
-                            _run_steps(steps, results)
-                        await self.await_buffer_space(size_of(results[0]) if size_of else 0)
+                        await more_steps(HUGE_BYTES)
+                        async with nullcontext() if results else self._huge_read:
+                            await more_steps(inf)
+                            await self.await_buffer_space(size())
             except TimeoutError:
                 raise Unavailable(f"the read took over {LONG_READ_S:g} s") from None
         return results[0]

@@ -1,7 +1,6 @@
 """etcd's KV service, optimistically: turn a request into a conditional offer, and retry after a conflict."""
 
 from functools import partial
-from operator import itemgetter
 from typing import Any
 
 from journal.errors import JournalError
@@ -28,7 +27,6 @@ _RESPONSES = {
     pb.DeleteRangeRequest: pb.DeleteRangeResponse,
     pb.TxnRequest: pb.TxnResponse,
 }
-_SIZE = itemgetter(1)
 _PLAIN_GET_FIELDS = frozenset(("key", "serializable"))
 PLAIN_TRIES = 2
 """After this many conflicts, a Txn's compares are evaluated at the leader (``journal.intake.compares``)."""
@@ -50,14 +48,14 @@ class Kv:
         if isinstance(request, pb.RangeRequest) and all(
             field.name in _PLAIN_GET_FIELDS for field, _value in request.ListFields()
         ):
-            return self._get(request.key, await backend.current(linearizable=not request.serializable))
+            return self._get(request.key, await self._view_for(caller, is_local=request.serializable))
         began, over_limits, conflicts = backend.edge.loop.time(), 0, 0
         # A write may be planned on a stale view, because the fold validates it. Any other outcome must
         # come from a current view.
         reads = _reads(request)
         is_current = reads is not None
         is_local = bool(reads) and all(read.serializable for read in reads or ())
-        view = await backend.current(linearizable=not is_local) if is_current else backend.view()
+        view = await self._view_for(caller, is_local=is_local) if is_current else backend.view()
         while True:
             try:
                 plan, action = await backend.run(partial(_planned, request, view, over_limits))
@@ -85,6 +83,15 @@ class Kv:
                 view = await backend.current()
             is_current = True
 
+    async def _view_for(self, caller: Caller, *, is_local: bool) -> View:
+        """Return the view for a read, once its client has taken the large responses before it."""
+        backend = self._backend
+        view = await backend.current(linearizable=not is_local)
+        if not backend.edge.replies.must_wait(caller):
+            return view
+        await backend.edge.replies.wait(caller)
+        return backend.view()
+
     def _get(self, key: bytes, view: View) -> pb.RangeResponse:
         """Serve a single-key Range directly: the general path (``Plan``) would be 25 % of the call's time."""
         response = pb.RangeResponse()
@@ -110,16 +117,17 @@ class Kv:
     async def _response(
         self, request: Operation, action: Action, before: View, revision: int, *, is_scan: bool = False
     ) -> Any:
-        def build() -> Steps[tuple[Any, int]]:
+        budget = Budget(self._bytes_max, is_shared=isinstance(request, pb.TxnRequest))
+
+        def build() -> Steps[Any]:
             response = _RESPONSES[type(request)]()
-            budget = Budget(self._bytes_max, is_shared=isinstance(request, pb.TxnRequest))
+            budget.used = budget.sorting = 0  # it may be begun again
             long = LongRange(response) if is_scan and isinstance(request, pb.RangeRequest) else None
             yield from Results(before, self._counts, budget).write(action, response, long)
             self._backend.sign(response.header, revision)
-            return long if long and long.has_parts else response, budget.used
+            return long if long and long.has_parts else response
 
-        response, _size = await self._backend.run(build, _SIZE, is_scan=is_scan)
-        return response
+        return await self._backend.run(build, lambda: max(budget.used, budget.sorting), is_scan=is_scan)
 
     async def compact(self, request: pb.CompactionRequest, caller: Caller) -> pb.CompactionResponse:
         backend = self._backend

@@ -1,7 +1,7 @@
 """etcd's Lease service, on the journal's own leases. ``keys.LEASES`` marks those that belong to this API."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from random import SystemRandom
@@ -159,13 +159,12 @@ class Leases:
         backend.sign(response.header, view.revision)
         if view.lease_granted_at(number := keys.unsigned(request.ID)):
             lease = view.space.leases[number]
-            bound = sorted(key for key in lease.keys if key.startswith(keys.PREFIX)) if request.keys else []
-            if caller.grant:
-                bound = [key for key in bound if caller.grant.has(key)]
             response.TTL = await self._seconds(backend.node.lease_left, number, otherwise=-1)
             if response.TTL >= 0:
                 response.grantedTTL = lease.ttl_ms // 1000
-                response.keys.extend(map(keys.outside, bound))
+            if response.TTL >= 0 and request.keys:
+                await self._edge.await_reader(caller)
+                await self._edge.read_in_share(0, lambda: response.keys.extend(_visible(lease.keys, caller)))
         return response
 
     async def list(self, _request: pb.LeaseLeasesRequest, caller: Caller) -> pb.LeaseLeasesResponse:
@@ -181,6 +180,12 @@ def _new_lease(caller: Caller) -> int:
     if caller.identity is not None and caller.grant:
         return caller.identity.new_lease(_RANDOM)
     return _RANDOM.getrandbits(LEASE_ID_BITS) | 1
+
+
+def _visible(bound: Iterable[bytes], caller: Caller) -> list[bytes]:
+    """Return those keys of a lease that a caller may see, sorted, as etcd's clients know them."""
+    own = filter(caller.grant.has, bound) if caller.grant else bound
+    return sorted([keys.outside(key) for key in own if key.startswith(keys.PREFIX)])
 
 
 def _markers_of(caller: Caller) -> keys.Span:

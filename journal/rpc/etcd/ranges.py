@@ -39,6 +39,8 @@ class Budget:
 
     def __init__(self, bytes_max: int, *, is_shared: bool = False) -> None:
         self.used = 0
+        self.sorting = 0
+        """The bytes of the rows that wait to be sorted."""
         self._bytes_max = bytes_max
         self._page_bytes_max = bytes_max // 2 if is_shared else bytes_max
 
@@ -124,6 +126,7 @@ class RangeRead:
                 rows = self._filtered(part.rows)
                 kept += rows
                 count, size = count + len(part.rows), size + _sizes(rows)[-1]
+                self._budget.sorting = size
                 if not limit:
                     self._budget.check(size)
                 elif len(kept) > 2 * limit or size > 2 * self._budget.page_bytes:
@@ -160,7 +163,7 @@ class RangeRead:
 
     def _add_first(self, rows: list[Row]) -> Steps[None]:
         rows, _size, fitting = yield from self._first(rows)
-        self._response.more = fitting < len(rows)
+        self._response.more, self._budget.sorting = fitting < len(rows), 0
         del rows[fitting:]
         if self._request.keys_only and self._request.sort_target == self._request.VALUE:
             rows = [(key, record._replace(value=b"")) for key, record in rows]

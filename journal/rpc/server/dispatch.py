@@ -9,7 +9,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, cast
 
 from google.protobuf.message import Message
 from grpc_health.v1 import health_pb2  # type: ignore[import-untyped]
@@ -23,12 +23,14 @@ from journal.rpc.http2.server import LINGER_S
 from journal.rpc.http2.streams import Http2BidiStream, ResponseWriter
 from journal.rpc.methods import Method
 from journal.rpc.pb.journal_pb2 import LeaseKeepAliveReply
+from journal.rpc.server.call_memory import FREE_BYTES, CallMemory
 from journal.rpc.server.connections import LIMIT, Connections, ServedConnection, greedy_or_stalled
 from journal.rpc.server.dialect import BridgedStream, Http1
 from journal.rpc.server.edge import BidiStream, Edge, Writer, decoded
 from journal.rpc.server.generic import HEALTH_CHECK
 from journal.rpc.server.listener import Listener
 from journal.rpc.server.peers import Peers
+from journal.rpc.server.reply_pacing import LARGE_REPLY_BYTES
 from journal.rpc.server.submissions import Answer, Submissions
 from journal.rpc.server.unauthenticated import UnauthenticatedConnections
 from journal.security.identity import Role
@@ -151,6 +153,8 @@ class Dispatcher:
         self._is_closing = False
         self._expiry: asyncio.TimerHandle | None = None
         self._held_bytes = 0
+        self._open_requests = CallMemory("open_request_bytes_max", edge.limits.open_request_bytes_max)
+        self._request_bytes: dict[Call, int] = {}  # of the calls that ``_open_requests`` counts
         self._stream_bytes = 0
         self._buffering: dict[ServedConnection, None] = {}
         """The connections with ``stream_bytes``. The first has finished no message for the longest time."""
@@ -269,6 +273,7 @@ class Dispatcher:
         self._connections.discard(connection)
         self._plaintext.discard(connection)
         self._edge.slow_readers.forget(connection)
+        self._edge.replies.forget(connection.caller)
         self._unauthenticated.closed(connection)
         self._pools.closed(connection)
 
@@ -450,29 +455,69 @@ class Dispatcher:
         self._edge.check_allowed(call.caller, method, request)
         return request
 
+    def _kept[T](self, call: Call, size: int, request: T) -> T:
+        """Count a request of ``size`` bytes, in place of the call's earlier one, until its handler ends.
+        Raises ``Overloaded``."""
+        if self._request_bytes:
+            self._release_request(call)
+        if size > FREE_BYTES:
+            self._open_requests.take(call.caller, size)
+            self._request_bytes[call] = size
+        return request
+
+    def _kept_or_error(self, method: Method, call: Call, message: bytes) -> Any:
+        """Decode and count a request. Return an error in its place, for the handler to raise in its own
+        dialect (``decoded``)."""
+        try:
+            return self._kept(call, len(message), method.decode_request(message))
+        except Overloaded as error:
+            return error
+
+    def _release_request(self, call: Call) -> None:
+        self._open_requests.release(call.caller, self._request_bytes.pop(call, 0))
+
     def _answer_one(self, method: Method, handler: Handler, call: Call, message: bytes) -> None:
+        request = self._kept(call, len(message), self._request(method, call, message))
+
         async def answer() -> None:
-            reply = await handler(self._request(method, call, message), call.caller)
-            call.reply(reply.SerializeToString())
+            reply = await handler(request, call.caller)
+            self._reply(call, reply.SerializeToString())
 
         self._start_task(call, answer)
 
     def _answer_in_dialect(self, method: Method, handler: Handler, call: Call, message: bytes) -> None:
+        request = self._kept_or_error(method, call, message)
+
         async def answer() -> None:
-            reply = await handler(method.decode_request(message), call.caller)
-            call.reply(reply.SerializeToString())
+            reply = await handler(request, call.caller)
+            self._reply(call, reply.SerializeToString())
 
         self._start_task(call, answer)
 
+    def _reply(self, call: Call, message: bytes) -> None:
+        call.reply(message)
+        if len(message) > LARGE_REPLY_BYTES:
+            call.connection.flush()  # so that it counts as unread before the next one is built
+            if (connection := cast(ServedConnection, call.connection)) in self._connections:
+                self._edge.replies.note_large(
+                    call.caller, lambda: connection.unread_bytes + connection.unflushed_bytes
+                )
+
     def _answer_stream(self, method: Method, handler: StreamHandler, call: Call, message: bytes) -> None:
+        request = self._kept(call, len(message), self._request(method, call, message))
+
         async def answer() -> None:
-            await handler(self._request(method, call, message), ResponseWriter(call))
+            await handler(request, ResponseWriter(call))
             call.end()
 
         self._start_task(call, answer)
 
     def _answer_duplex(self, method: Method, handler: DuplexHandler, call: Call) -> None:
-        stream = Http2BidiStream(call, method.decode_request, self._decompressor)
+        # The node counts offers itself. Any other handler may keep a request until it has read the next.
+        decode = (
+            method.decode_request if method is methods.SUBMIT else partial(self._kept_or_error, method, call)
+        )
+        stream = Http2BidiStream(call, decode, self._decompressor)
 
         async def answer() -> None:
             await handler(stream)
@@ -487,6 +532,8 @@ class Dispatcher:
 
     def _end_task(self, call: Call, _work: object) -> None:
         self._calls.discard(call)
+        if self._request_bytes:
+            self._release_request(call)
         # A cancelled task keeps its handler's frames, which refer to the call. In a cycle, their responses
         # would stay in memory until the next garbage collection.
         call.work = None

@@ -108,6 +108,7 @@ class Duplex[Reply]:
                 return
             self._inflight += 1
             take(request, reply)
+            del request  # or an idle stream would keep its last batch
 
     def _reply(self, item: Reply, weight: int) -> None:
         if self._closed:

@@ -30,6 +30,7 @@ from journal.model.witness import read_witness
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server.reply_pacing import ReplyPacing
 from journal.rpc.server.send_budget import BUDGET_DIVISOR, SendBudget, SlowReaders
 from journal.rpc.server.shares import ReaderShares
 from journal.security.audit import Audit
@@ -91,6 +92,11 @@ class EdgeLimits:
     """Open calls on all connections, including abandoned calls that the node still works on."""
     direct_request_bytes_max: int = 64 * 1024 * 1024
     """Partly received requests on all connections."""
+    open_request_bytes_max: int = 64 * 1024 * 1024
+    """Requests of all open calls, beyond 2 KiB each. Past it, half as much again is kept for callers that
+    have at most a sixteenth; the others' large requests are refused."""
+    tail_filter_bytes_max: int = 128 * 1024 * 1024
+    """The same for the filters of all tails, in which a key or prefix counts twice, plus 500 bytes."""
     direct_unread_bytes_max: int = 128 * 1024 * 1024
     """Unread replies on all connections; past it the slowest reader is disconnected."""
     direct_stream_bytes_max: int = 64 * 1024 * 1024
@@ -126,8 +132,8 @@ _CONSISTENCIES = {
 
 
 def decoded(request: Any) -> Any:
-    """Return a decoded request, or raise the error that ``Method.decode_request`` returned instead."""
-    if isinstance(request, InvalidRequest):
+    """Return a decoded request, or raise the error that its decoder returned instead."""
+    if isinstance(request, JournalError):
         raise request
     return request
 
@@ -155,6 +161,7 @@ class Edge:
         self.unsent_offers = 0
         self.unsent_bytes: Callable[[], int] = lambda: 0
         """Returns the bytes of responses and stream messages buffered on all connections."""
+        self.replies = ReplyPacing()
         self.direct_port = 0
         """The port of ``--direct-listen``, or 0. Released clients read it from the status."""
         self.audit = Audit(None)
@@ -267,6 +274,12 @@ class Edge:
                 )
         else:
             raise InvalidRequest("consistency", f"{consistency} is not a known value")
+
+    async def await_reader(self, caller: Caller) -> None:
+        """After a read's barrier, wait until its client has taken the large responses before it."""
+        if self.replies.must_wait(caller):
+            await self.replies.wait(caller)
+            self.node.check_readable()
 
     async def finish_deferred_fold(self) -> None:
         """Wait until this node has folded the entries that it has learned but set aside, if any."""

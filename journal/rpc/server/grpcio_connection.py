@@ -149,6 +149,7 @@ class GrpcioConnection:
             elif self.hold(call, len(message := message_prefix(len(message)) + message)):
                 call.is_taken.clear()
                 call.receive(message)
+                del message  # or an idle stream would keep it
                 await call.is_taken.wait()
         if call.receive is None:
             call.fail(Status.INVALID_ARGUMENT, "request: must be one message, got none")

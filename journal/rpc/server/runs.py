@@ -74,13 +74,14 @@ class Runs[T]:
             until = min(boundaries, default=None)
         return self._hub.take(watch, min(bytes_max, RUN_BYTES), until=until, searches=searches)
 
-    def put(self, first: Revision, content: Hashable, run: Run[T]) -> None:
+    def put(self, first: Revision, content: Hashable, run: Run[T], content_bytes: int = 0) -> None:
+        """Cache ``run``. ``content_bytes``: the memory of ``content``, which the cache keeps alive."""
         name = first, content
         if run.size >= REUSE_BYTES_MIN:
             self._large[name] = run.last
         elif self._large:
             self._forget(name)
-        self._runs.put(name, run, max(run.size, RUNS_BYTES_MAX // RUNS_MAX))
+        self._runs.put(name, run, max(run.size + content_bytes, RUNS_BYTES_MAX // RUNS_MAX))
 
     def _forget(self, name: tuple[Revision, Hashable]) -> None:
         self._large.pop(name, None)

@@ -101,13 +101,14 @@ class Service:
 
     # -- reads ----------------------------------------------------------------------------
 
-    async def get(self, request: pb.GetRequest, _caller: Caller) -> pb.GetReply:
+    async def get(self, request: pb.GetRequest, caller: Caller) -> pb.GetReply:
         limits = self._node.config.limits
         if len(request.keys) > limits.scan_keys_max:
             raise InvalidRequest("keys", f"{len(request.keys)} is over scan_keys_max={limits.scan_keys_max}")
         check_keys("keys", request.keys, KEY_BYTES_MAX)
         at = Revision(request.at) if request.HasField("at") else None
         await self._await_barrier(at, request.consistency, request.at_least)
+        await self._edge.await_reader(caller)
         if len(request.keys) <= _FEW_KEYS:
             return self._get(request, at)
         return await self._edge.read_in_share(0, partial(self._get, request, at))
@@ -245,6 +246,10 @@ class Service:
 
     async def lease_info(self, request: pb.LeaseInfoRequest, caller: Caller) -> pb.LeaseInfoReply:
         await self._edge.barrier(request.consistency, request.at_least)
+        await self._edge.await_reader(caller)
+        return await self._edge.read_in_share(0, partial(self._lease_info, request, caller))
+
+    def _lease_info(self, request: pb.LeaseInfoRequest, caller: Caller) -> pb.LeaseInfoReply:
         space = self._node.space
         lease = space.leases.get(request.lease)
         if lease is None:

@@ -23,6 +23,8 @@ from journal.security.policy import Caller
 _REPLY_OFFERS_MAX = 4_096
 _BYTES_PER_WEIGHT = 128
 _RECEIPT_VALUES_BYTES_MAX = 64 * 1024
+_RECEIPT_READ_BYTES_MAX = 4 * 1024 * 1024
+"""Limit on the values that are read for one batch's receipts, including those that prove too large."""
 _RANDOM = SystemRandom()
 
 
@@ -124,17 +126,15 @@ class Submissions:
 
     def _with_values(self, verdicts: list[Verdict]) -> list[Verdict]:
         """Add the keys' current values to rejection receipts, up to a total size limit."""
-        bytes_left = _RECEIPT_VALUES_BYTES_MAX
+        bytes_left, read_bytes = _RECEIPT_VALUES_BYTES_MAX, 0
         completed: list[Verdict] = []
         for verdict in verdicts:
-            if isinstance(verdict, Rejected) and verdict.key:
-                value = self._value_of(verdict.key, bytes_left)
+            if isinstance(verdict, Rejected) and verdict.key and read_bytes < _RECEIPT_READ_BYTES_MAX:
+                record = self._edge.node.space.get(verdict.key)
+                read_bytes += len(record.value) if record is not None else 0
+                value = record.value if record is not None and len(record.value) <= bytes_left else None
                 bytes_left -= len(value or b"")
                 completed.append(replace(verdict, value=value))
             else:
                 completed.append(verdict)
         return completed
-
-    def _value_of(self, key: bytes, bytes_max: int) -> bytes | None:
-        record = self._edge.node.space.get(key)
-        return record.value if record is not None and len(record.value) <= bytes_max else None

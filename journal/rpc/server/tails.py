@@ -23,6 +23,7 @@ from journal.errors import InvalidRequest, RevisionCompacted
 from journal.limits import KEY_BYTES_MAX
 from journal.rpc.codec import pack_record
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server.call_memory import CallMemory
 from journal.rpc.server.edge import Edge, Writer
 from journal.rpc.server.runs import Run, Runs
 from journal.rpc.server.tail_encoding import CHANGE_BYTES, fitting, typed_changes, typed_commits
@@ -33,6 +34,8 @@ lazy from journal.node.fold.watches import Watch
 lazy from journal.rpc.server.shares import Share
 
 PREFIXES_MAX = 1_000
+FILTER_KEY_BYTES = 500
+"""Python's memory overhead for a key or prefix of a tail's filter, with its range and its watch."""
 PROGRESS_MS_MIN = 100
 PROGRESS_DELAY_S = 0.02
 """Delay before a filtered tail is told that the revision has advanced without it, if there are few tails."""
@@ -74,6 +77,7 @@ class _Content(NamedTuple):
     """See ``TailHub.take``."""
     application: bytes = b""
     """The start of an application's client ids. It is not told who made other commits, or their labels."""
+    filter_bytes: int = 0
 
 
 class Tails:
@@ -84,6 +88,7 @@ class Tails:
         self._runs: Runs[list[Piece]] = Runs(edge.node.tails, edge.node.space)
         self._last_message: tuple[tuple[object, ...], bytes] = (), b""
         """The message encoded last, by its fields. All tails that keep up send the same one."""
+        self._filters = CallMemory("tail_filter_bytes_max", edge.limits.tail_filter_bytes_max)
         self._progress = _ProgressScheduler(edge)
         edge.closing.add_done_callback(lambda _closing: self._progress.wake_all())
 
@@ -95,7 +100,11 @@ class Tails:
         hub = self._edge.node.tails
         hub.opened(is_quiet=request.quiet)
         try:
-            await self._run(request, wanted, writer)
+            self._filters.take(writer.caller, size := _filter_bytes(wanted))
+            try:
+                await self._run(request, wanted, writer)
+            finally:
+                self._filters.release(writer.caller, size)
         finally:
             self._release_budget(writer)
             hub.closed(is_quiet=request.quiet)
@@ -127,7 +136,9 @@ class Tails:
         edge, hub, space = self._edge, self._edge.node.tails, self._edge.node.space
         application = f"{writer.caller}:".encode() if writer.caller.grant else b""
         searches = request.quiet and bool(watch.interest)
-        content = _Content(watch.interest, _form_of(request), searches, application)
+        content = _Content(
+            watch.interest, _form_of(request), searches, application, _filter_bytes(watch.interest)
+        )
         while not edge.closing.done():
             if watch.first is not None:
                 try:
@@ -197,7 +208,7 @@ class Tails:
             pieces = list(_encode(chunk, content, bytes_max)) if chunk.commits else []
             run = Run(chunk.last, pieces, sum([len(piece.body) for piece in pieces]))
             if pieces:
-                self._runs.put(chunk.first, content, run)
+                self._runs.put(chunk.first, content, run, content.filter_bytes)
         share.charge_sending(run.size)
         return run
 
@@ -282,9 +293,14 @@ def checked_interest(request: pb.TailRequest) -> Interest:
     return interest([prefix for prefix in request.prefixes if prefix not in keys], request.keys)
 
 
+def _filter_bytes(wanted: Interest) -> int:
+    """Return the memory that a filter takes. Each key is there twice: as such, and as the end of a range."""
+    return sum([2 * len(key) + FILTER_KEY_BYTES for key in (*wanted.prefixes, *wanted.keys)])
+
+
 def _encode(chunk: TailChunk, content: _Content, bytes_max: int) -> Iterator[Piece]:
     """Yield the commits of a chunk for as many messages as are needed; none if the filter hides all."""
-    wanted, form, _searches, application = content
+    wanted, form, _searches, application, _filter_size = content
     commits = wanted.of(chunk.commits)  # an unfiltered tail gets even a commit that changed nothing
     if application:
         commits = [
