@@ -43,6 +43,15 @@ class PermissionDenied(JournalError):
     """The caller is not authorized. The message names the identity, the operation and a sufficient role."""
 
 
+class QuotaExceeded(PermissionDenied):
+    """An application's request would exceed its quota, or take what is reserved for the cluster. It had no
+    effect. ``limit`` is the name, such as ``quota_tails``; the message says how to raise it."""
+
+    def __init__(self, limit: str, why: str) -> None:
+        super().__init__(why)
+        self.limit = limit
+
+
 class VaultClosed(JournalError):
     """This node cannot encrypt or decrypt a secret: it has no encryption keys, or lacks the required one."""
 

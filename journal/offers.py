@@ -196,7 +196,7 @@ class Reason(StrEnum):
     FUTURE = "FUTURE"
     """``at`` is a revision that the journal has not reached."""
     LIMIT = "LIMIT"
-    """A limit on the key space (``FOLD_*``) or an offer's effects would be exceeded; ``field`` names it."""
+    """A limit (``FOLD_*``, or on an offer's effects) or a quota would be exceeded; ``field`` names it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,7 +214,8 @@ class Rejected:
     value: bytes | None = None
     """The conflicting key's current value, if the client asked for it; filled in by the node."""
     actual: Number | str | None = None
-    """What was found instead: the field's current value, the conflicting member, or the lease id."""
+    """What was found instead: the field's current value, the conflicting member, or the lease id. For
+    a quota, an explanation."""
     field: str = ""
     """The name of the map field that the mutation failed on, or of the limit that was exceeded."""
 
@@ -245,6 +246,8 @@ class Rejected:
                 return f"history below revision {self.revision} is compacted: read again"
             case Reason.FUTURE:
                 return f"the journal is only at revision {self.revision}"
+            case Reason.LIMIT if isinstance(self.actual, str):
+                return self.actual
             case _:
                 return f"{self.field} is passed" + (f" at {key}" if key else "")
 

@@ -92,7 +92,7 @@ CALLS: Final[Mapping[str, frozenset[Role]]] = {
     **dict.fromkeys(("Journal/Get", "Journal/Scan", "Journal/ScanInParts", "Journal/Tail"), _EVERYBODY),
     **dict.fromkeys(("Journal/Outcome", "Journal/LeaseInfo", "Journal/Status"), _EVERYBODY),
     **dict.fromkeys(("Admin/Status", "Admin/Chain"), _CLUSTER_ROLES),
-    "Admin/Activity": _CLUSTER_ROLES - {Role.AGENT},
+    **dict.fromkeys(("Admin/Activity", "Admin/Usage", "Admin/Leases"), _CLUSTER_ROLES - {Role.AGENT}),
     "Identity/Rotate": OPERATORS,
     "Vault/Keys": OPERATORS,
     "Vault/Seal": OPENERS | {Role.SCHEDULER},  # for the messages of schedules

@@ -4,6 +4,8 @@ import re
 from typing import Final
 
 PREFIX: Final = b"etcd/"
+LABEL: Final = "etcd"
+"""The label of the offers that a node makes for etcd's clients."""
 
 COMPACTED: Final = b"synod/etcd/compacted"
 """The key that holds the revision of the last etcd Compact call, in decimal. Older history is only hidden

@@ -26,6 +26,7 @@ from journal.errors import (
     Overloaded,
     PermissionDenied,
     ProtocolViolation,
+    QuotaExceeded,
     RevisionCompacted,
     RevisionInFuture,
     SpaceFull,
@@ -92,7 +93,16 @@ TABLE: tuple[_Row, ...] = (
         Status.INVALID_ARGUMENT,
         lambda error: InvalidRequest(error.where, _why(error)),
     ),
-    _Row(PermissionDenied, pb.ERROR_CODE_PERMISSION_DENIED, Status.PERMISSION_DENIED),
+    # It has no code of its own, from which an earlier client would not know that the request had no effect.
+    _Row(QuotaExceeded, pb.ERROR_CODE_PERMISSION_DENIED, Status.RESOURCE_EXHAUSTED),
+    _Row(
+        PermissionDenied,
+        pb.ERROR_CODE_PERMISSION_DENIED,
+        Status.PERMISSION_DENIED,
+        lambda error: (
+            QuotaExceeded(error.where, error.message) if error.where else PermissionDenied(error.message)
+        ),
+    ),
     _Row(VaultClosed, pb.ERROR_CODE_VAULT_CLOSED, Status.FAILED_PRECONDITION),
     _Row(
         RevisionCompacted,
@@ -192,6 +202,8 @@ def pack_error(error: JournalError, *, taken_in: bool = False) -> pb.Error:
         packed.endpoint = error.endpoint or ""
     elif isinstance(error, InvalidRequest):
         packed.where = error.where
+    elif isinstance(error, QuotaExceeded):
+        packed.where = error.limit
     elif isinstance(error, Overloaded):
         packed.where = error.limit
         packed.bound = error.value

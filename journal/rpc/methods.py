@@ -82,6 +82,8 @@ COMPACT = Method(ADMIN, "Compact", admin_pb2.CompactRequest, admin_pb2.CompactRe
 CHANGE_MEMBERS = Method(ADMIN, "ChangeMembers", admin_pb2.ChangeMembersRequest, admin_pb2.ChangeMembersReply)
 CHAIN = Method(ADMIN, "Chain", admin_pb2.ChainRequest, admin_pb2.ChainReply)
 ACTIVITY = Method(ADMIN, "Activity", admin_pb2.ActivityRequest, admin_pb2.ActivityReply)
+USAGE = Method(ADMIN, "Usage", admin_pb2.UsageRequest, admin_pb2.UsageReply)
+LEASES = Method(ADMIN, "Leases", admin_pb2.LeasesRequest, admin_pb2.LeasesReply)
 READ_SNAPSHOT = Method(ADMIN, "ReadSnapshot", admin_pb2.ReadSnapshotRequest, admin_pb2.ReadSnapshotReply)
 
 SEAL = Method(VAULT, "Seal", vault_pb2.SealRequest, vault_pb2.SealReply)
@@ -121,6 +123,8 @@ ALL = (
     CHANGE_MEMBERS,
     CHAIN,
     ACTIVITY,
+    USAGE,
+    LEASES,
     READ_SNAPSHOT,
     SEAL,
     OPEN,

@@ -3,6 +3,7 @@
 ===============  ====================================================================================
 ``identity``     identities, and the client ids and lease ids that each owns. PURE
 ``grants``       the key prefixes of an application. PURE
+``quotas``       what an application may use, and what it uses. PURE
 ``policy``       callers, and the authorization checks that a node makes. PURE
 ``credentials``  an identity's directory (key, certificate, trusted CAs) and its TLS contexts
 ``access``       a program's connection security: plaintext, or TLS with an identity

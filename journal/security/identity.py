@@ -119,6 +119,13 @@ def parse_identity(text: str) -> Identity:
     return identity(parts[0], parts[1], parts[2], grant)
 
 
+def first_owned_lease(lease: int) -> int:
+    """Return the start of the ``Identity.leases`` that ``lease`` lies in; 0 if no identity can own it."""
+    if _APP_LEASE <= lease < 2 * _APP_LEASE:
+        return lease >> _APP_RANDOM_BITS << _APP_RANDOM_BITS
+    return lease >> _RANDOM_BITS << _RANDOM_BITS if OWNED_LEASE <= lease < 2 * OWNED_LEASE else 0
+
+
 def is_node(who: Identity | None, node: int) -> bool:
     """Return whether ``who`` is the identity of the node with this id."""
     return who is not None and who.role is Role.NODE and who.name == str(node)

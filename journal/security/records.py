@@ -3,7 +3,8 @@
 =============================  =======================================================================
 ``identity/authorities``       the trusted CAs (two during a rotation), and which of them signs
 ``identity/issued/ROLE/NAME``  an identity's latest known certificate
-``identity/revoked/ROLE/NAME`` the serial below which its certificates are revoked
+``identity/revoked/ROLE/NAME`` the serial below which its certificates are revoked, and its leases
+``identity/quota/app/NAME``    an application's quota, unless it has the default (``quotas``)
 ``identity/token/HASH``        a join token, by the hash of its secret
 =============================  =======================================================================
 
@@ -108,8 +109,15 @@ def revoked_key(who: str) -> bytes:
     return REVOKED + who.encode()
 
 
-def pack_revoked(below: int) -> bytes:
-    return _pack({"below": str(below)})
+def pack_revoked(below: int, first_lease: int = 0) -> bytes:
+    """``first_lease``: the start of ``Identity.leases``, if the leader is to end those leases."""
+    return _pack({"below": str(below)} | ({"leases": str(first_lease)} if first_lease else {}))
+
+
+def revoked_leases(value: bytes) -> int:
+    """Return the ``first_lease`` of the value at ``revoked_key``; 0 if the revocation ends no leases."""
+    with _fields(REVOKED, value) as fields:
+        return int(fields["leases"]) if "leases" in fields else 0
 
 
 def revoked_below(value: bytes | None) -> int:

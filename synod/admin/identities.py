@@ -13,7 +13,7 @@ from journal.errors import InvalidRequest
 from journal.offers import Delete, Offer, Put, prefix_range
 from journal.security.authority import new_serial
 from journal.security.grants import Grant
-from journal.security.identity import Role, identity
+from journal.security.identity import Identity, Role, identity
 from journal.security.records import (
     ISSUED,
     REVOKED,
@@ -109,6 +109,7 @@ async def keep_tokens(journal: Journal, kept: Mapping[str, Token], label: str) -
 
 async def revoke(journal: Journal, name: str, *, is_unlisted: bool = False, force: bool = False) -> Revoked:
     """Have all present certificates of an identity refused, and cancel the unused join tokens that name it.
+    The record also makes the leader end its leases.
 
     ``name``: with its role, or alone where there is one only. ``is_unlisted``: the cluster need not know it.
     ``force``: even a node without which no majority is left.
@@ -127,14 +128,30 @@ async def revoke(journal: Journal, name: str, *, is_unlisted: bool = False, forc
     newest = read_issued(record.value).serial if record is not None else 0
     below = max(new_serial(), newest + 1)  # the clock of who signed it may be ahead
     key, unchanged = revoked_key(who), (issued_key(who), record.mod if record is not None else 0)
+    first_lease = leases_of(who, read_issued(record.value).grant if record is not None else None).start
     try:
-        await journal.offer(
-            Offer((Put(key, pack_revoked(below)), *cancelled), expect=(unchanged,), label="synod revoke")
-        )
+        revocation = Put(key, pack_revoked(below, first_lease))
+        await journal.offer(Offer((revocation, *cancelled), expect=(unchanged,), label="synod revoke"))
     except OfferRejected:  # it has just renewed, and may do so again and again: get ahead of it
-        ahead = pack_revoked(below + (AHEAD_S * 1000 << 64))
+        ahead = pack_revoked(below + (AHEAD_S * 1000 << 64), first_lease)
         await journal.offer(Offer((Put(key, ahead), *cancelled), label="synod revoke"))
     return Revoked(who, who in known and known[who].is_revoked, len(cancelled))
+
+
+def leases_of(who: str, grant: Grant | None) -> range:
+    """Return the lease ids of a role and name; none for an application whose ``grant`` is unknown."""
+    role, _slash, name = who.partition("/")
+    is_known = role in set(Role) and (role == Role.APP) == (grant is not None)
+    return Identity("", Role(role), name, grant).leases if is_known else range(0)
+
+
+async def resolve_name(journal: Journal, name: str) -> Known:
+    """Return the identity that ``name`` means. Raises ``IdentityNotFound`` or ``InvalidRequest``."""
+    known = {entry.who: entry for entry in await identities(journal)}
+    if journal.credentials is not None:
+        own = journal.credentials.identity
+        known.setdefault(own.short, Known(own.short, None, False, grant=own.grant))
+    return known[_resolve(name, sorted(known), is_unlisted=False)]
 
 
 def _check_majority(status: NodeStatus, who: str, revoked: Set[str]) -> None:

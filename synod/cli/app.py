@@ -31,7 +31,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "stop": ("tasks", "Stop tasks."),
         "queue": ("queue", "List the runs, jobs and services that are waiting, and why."),
         "unqueue": ("queue", "Remove runs or jobs from the queue."),
-        "quota": ("quota", "Give teams shares of a cluster, and show their use."),
+        "quota": ("quota", "Give teams and applications quotas, and show their use."),
         "framework": ("framework", "List and tear down Mesos frameworks."),
         "cron": ("cron", "Run tasks and jobs on a schedule."),
         "service": ("service", "Create, update, scale and roll back services."),
@@ -70,7 +70,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "tail": ("tail", "Follow the journal's commits."),
         "diff": ("diff", "Show which keys differ between two revisions."),
         "blame": ("blame", "Show who wrote or deleted a key."),
-        "lease": ("lease", "Grant, renew and revoke leases."),
+        "lease": ("lease", "Grant, renew, list and revoke leases."),
     },
     "Journal administration": {
         "member": ("member", "List and change the journal's members."),

@@ -1,4 +1,4 @@
-"""``synod quota``: teams' shares of a cluster."""
+"""``synod quota``: teams' shares of a cluster, and applications' quotas in the journal."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -7,24 +7,51 @@ import click
 
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
+from synod.cli.failures import misuse
 from synod.cli.options import Decorator, InBytes, examples, option
 from synod.cli.output import emit, emit_table
+lazy from journal.security.quotas import AMOUNT_MAX
+lazy from synod.cli import application_quotas
 lazy from synod.files.shape import Unfit
 lazy from synod.jobs.values import cpu, mib
 
-NONE = "none"
+NONE, NO_LIMIT = "none", -1
+APPLICATION = "app/"
 DIGITS_MAX = 10
 COLUMNS = ("team", "weight", "guaranteed", "maximum", "max priority", "used", "share", "waiting")
 NUMBERS = ("weight", "max priority", "share", "waiting")
 
 
-@click.group(epilog=examples("synod quota set data --weight 2 --max cpu=8192", "synod quota list"))
+@click.group(
+    epilog=examples(
+        "synod quota set data --weight 2 --max cpu=8192",
+        "synod quota list",
+        "synod quota set app/shop --bytes 8G",
+        "synod quota list --apps",
+    )
+)
 def quota() -> None:
-    """Give teams shares of a cluster, and show their use.
+    """Give teams and applications quotas, and show their use.
 
     The members of a team with a share (`synod user create --team`) run jobs, tasks and services in that
-    cluster, and see only their own.
+    cluster, and see only their own. An identity app/NAME has a quota of bytes, leases and tails in the
+    journal.
     """
+
+
+class _Limit(click.IntRange):
+    """An amount, or ``NO_LIMIT`` for ``none``."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        if str(value).lower() == NONE:
+            return NO_LIMIT
+        if (amount := int(super().convert(value, param, ctx))) > AMOUNT_MAX:
+            self.fail(f"{value[:60]} is too large: `none` stands for no limit", param, ctx)
+        return amount
+
+
+class _SizeLimit(_Limit, InBytes):
+    """The same for a size."""
 
 
 def _amounts(_context: click.Context, _option: click.Parameter, given: Iterable[str]) -> Json:
@@ -64,10 +91,11 @@ def _amounts_option(*names: str, help: str) -> Decorator:
         "synod quota set data --max cpu=8192,tasks=100,GPU=2",
         "synod quota set data --max tasks=none       no limit on tasks; the others stay",
         "synod quota set data --guaranteed none      no guarantee at all",
+        "synod quota set app/shop --bytes 8G --leases none",
     ),
 )
 @workload_options
-@click.argument("team")
+@click.argument("team", metavar="TEAM|app/NAME")
 @option("--weight", type=float, help="Its part of contended capacity, relative to others.  [default: 1]")
 @_amounts_option("--guaranteed", help="What it gets first: cpu, memory (MiB), tasks, or a resource like GPU.")
 @_amounts_option("--max", "maximum", help="What it never exceeds, in the same terms.")
@@ -82,23 +110,54 @@ def _amounts_option(*names: str, help: str) -> Decorator:
     type=InBytes(0),
     help="Disk space for its jobs' files and outputs on each machine.  [default: 10G of files]",
 )
+@option("--bytes", type=_SizeLimit(0), metavar="SIZE", help="An app's keys and values.  [default: 2G]")
+@option("--leases", type=_Limit(0), metavar="N", help="An app's leases.  [default: 10000]")
+@option(
+    "--tails",
+    type=_Limit(0),
+    metavar="N",
+    help="An app's tails and watches at each node.  [default: 2500]",
+)
 def set_quota(target: AnyTarget, cluster_name: str, files: int | None, **params: Any) -> None:
-    """Give a team a share, or change it.
+    """Give a team a share, or change it or an application's quota.
 
-    What is not given stays as it is. Lowering a maximum stops no task.
+    What is not given stays as it is, and `none` removes a limit. Lowering one stops no task, and deletes
+    nothing.
     """
+    given = {resource: params.pop(resource) for resource in ("bytes", "leases", "tails")}
+    amounts = {
+        name: None if limit == NO_LIMIT else limit for name, limit in given.items() if limit is not None
+    }
+    if params["team"].startswith(APPLICATION):
+        who = params.pop("team")
+        if files is not None or any(value not in (None, {}) for value in params.values()):
+            raise misuse(f"{who} is an application: it takes only --bytes, --leases and --tails")
+        application_quotas.set_quota(target, who, amounts)
+        return
+    if amounts:
+        raise misuse(f"--{next(iter(amounts))} is for an application, such as {APPLICATION}{params['team']}")
     params |= {} if files is None else {"files": files}
     row = call(target, "synod", "PutQuota", {"cluster": cluster_name, **params})
     emit_table(target.as_json, row, COLUMNS, [_cells(row)], right=NUMBERS)
 
 
-@quota.command("list", epilog=examples("synod quota list", "synod quota list --json | jq '.teams[].used'"))
+@quota.command(
+    "list",
+    epilog=examples(
+        "synod quota list", "synod quota list --json | jq '.teams[].used'", "synod quota list --apps"
+    ),
+)
 @workload_options
-def list_quotas(target: AnyTarget, cluster_name: str) -> None:
+@option("--apps", is_flag=True, help="List what applications use of the journal instead.")
+def list_quotas(target: AnyTarget, apps: bool, cluster_name: str) -> None:
     """List teams' shares, use and waiting tasks.
 
     The column share is its dominant share: the largest part that it has of any of the cluster's resources.
+    An application's tails are those at the node where it has most.
     """
+    if apps:
+        application_quotas.list_usage(target)
+        return
     result = call(target, "synod", "ListQuotas", {"cluster": cluster_name})
     emit_table(target.as_json, result, COLUMNS, map(_cells, result["teams"]), right=NUMBERS)
 
@@ -122,12 +181,15 @@ def usage(target: AnyTarget, month: str, cluster_name: str) -> None:
     emit_table(target.as_json, result, columns, rows, right=columns[1:])
 
 
-@quota.command(epilog=examples("synod quota rm data"))
+@quota.command(epilog=examples("synod quota rm data", "synod quota rm app/shop"))
 @workload_options
-@click.argument("team")
+@click.argument("team", metavar="TEAM|app/NAME")
 @option("--force", is_flag=True, help="Remove it even if the team has work in the cluster.")
 def rm(target: AnyTarget, team: str, force: bool, cluster_name: str) -> None:
-    """Take a team's share away."""
+    """Take a team's share away, or reset an application's quota."""
+    if team.startswith(APPLICATION):
+        application_quotas.remove_quota(target, team)
+        return
     result = call(target, "synod", "DeleteQuota", {"cluster": cluster_name, "team": team, "force": force})
     emit(target.as_json, result, f"team {team} no longer has a share of cluster {cluster_name}")
 

@@ -242,9 +242,9 @@ def join_cluster(
 def revoke(target: Target, name: str, unlisted: bool, force: bool) -> None:
     """Revoke an identity.
 
-    It takes effect at once, also on open connections. NAME is as in `synod ca list`. A revoked agent's
-    tasks keep running, and are replaced as if it were disconnected. Unused join tokens for the name are
-    cancelled.
+    It takes effect at once, also on open connections. NAME is as in `synod ca list`. Its leases end within
+    seconds, and the keys bound to them are deleted. A revoked agent's tasks keep running, and are replaced
+    as if it were disconnected. Unused join tokens for the name are cancelled.
     """
 
     async def run(journal: Journal) -> tuple[Revoked, str]:

@@ -66,6 +66,8 @@ from synod.history.transactions import TransactionChecker
 
 EXPIRY_LABEL = re.compile(r"lease (\d+) expired")
 """The label of a lease expiry, which the leader commits without a client id."""
+REVOKED_LABEL = re.compile(r"lease (\d+) of a revoked identity")
+"""The label with which the leader ends a lease before its TTL has elapsed."""
 EMPTY_LABELS = ("above the forgotten clients", "etcd")
 """Labels of the two kinds of empty commit that nodes make to advance the revision: the leader's, so that new
 clients are not mistaken for evicted sessions, and any node's, so that etcd clients never see revision 0."""
@@ -347,7 +349,7 @@ class _Checker:
     def _replay_system_commit(self, commit: Commit, actual: dict[str, Change]) -> Effects | None:
         """Check a commit that has no client id. It must be a lease expiry that deletes exactly the lease's
         keys, an empty commit with one of ``EMPTY_LABELS``, or the default retention at revision 1."""
-        expiry = EXPIRY_LABEL.fullmatch(commit.label)
+        expiry = EXPIRY_LABEL.fullmatch(commit.label) or REVOKED_LABEL.fullmatch(commit.label)
         expected: Effects | Failure | None = Effects() if commit.label in EMPTY_LABELS else None
         if (commit.revision, commit.label) == (1, DEFAULTS.label):
             expected = effects_of(DEFAULTS, self.models[-1].now)

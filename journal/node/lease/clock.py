@@ -16,7 +16,8 @@ early expiry:
 The rules assume that the leader's and the holder's clocks run at nearly the same rate. A holder allows for
 the difference by relying on only a part of its TTL (``journal.client.leases``).
 
-Expiry is itself an offer, ``LeaseRevoke``; the lease exists until that is folded.
+Expiry is itself an offer, ``LeaseRevoke``; the lease exists until that is folded. The leases of a revoked
+identity end in the same way, whatever their deadlines.
 
 There may be very many leases, and after a leader change all may fall due at once. So the work is incremental:
 each tick scans a bounded number of leases, and overdue ones can still be renewed until ``take`` returns them,
@@ -24,7 +25,7 @@ in batches.
 """
 
 from collections import OrderedDict
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Protocol
 
@@ -44,15 +45,23 @@ class LeaseRecord(Protocol):
     def ttl_ms(self) -> int: ...
 
     @property
+    def granted_revision(self) -> int: ...
+
+    @property
     def keys(self) -> Collection[bytes]: ...
+
+
+IsRevoked = Callable[[int, int], bool]
+"""Tells by a lease's id and granted revision whether it must end because its owner was revoked."""
 
 
 class LeaseClock:
     """The deadlines of all leases, while this node leads; empty otherwise."""
 
-    def __init__(self, checks_max: int) -> None:
+    def __init__(self, checks_max: int, is_revoked: IsRevoked = lambda _lease, _revision: False) -> None:
         """``checks_max``: maximum number of leases checked for expiry per tick."""
         self._checks_max = checks_max
+        self._is_revoked = is_revoked
         self._deadlines: dict[int, tuple[LeaseRecord, float]] = {}
         """Grant and deadline by lease id; an id may be granted again. Deadlines exclude process pauses:
         compare them with ``now`` minus ``_paused_s``."""
@@ -137,10 +146,9 @@ class LeaseClock:
                 deadlines.pop(lease, None)
             elif tracked is None or tracked[0] is not grant:
                 deadlines[lease] = grant, unpaused_now + grant.ttl_ms / 1000
-            elif (
-                tracked[1] <= unpaused_now
-                and lease not in self._expiring
-                and not self._is_in_grace(grant, unpaused_now)
+            elif lease not in self._expiring and (
+                (tracked[1] <= unpaused_now and not self._is_in_grace(grant, unpaused_now))
+                or self._is_revoked(lease, grant.granted_revision)
             ):
                 self._overdue[lease] = grant
         return checked

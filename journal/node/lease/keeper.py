@@ -8,7 +8,7 @@ from journal.intake.admission import Admission
 from journal.intake.gate import unpack_batch
 from journal.intake.read_barriers import ReadReply
 from journal.node.config import Environment
-from journal.node.lease.clock import LeaseClock
+from journal.node.lease.clock import IsRevoked, LeaseClock
 from journal.node.membership.leader_state import LeaderState
 from journal.node.requests.leader_calls import EXPIRING, NOT_FOUND
 from journal.offers import LeaseRevoke, Offer, Verdict, pack_nameless
@@ -27,11 +27,13 @@ class LeaseKeeper:
         space: Space,
         leader_state: LeaderState,
         admission: Admission,
+        is_revoked: IsRevoked = lambda _lease, _revision: False,
     ) -> None:
-        self._leases = LeaseClock(env.config.limits.lease_looks_max)
+        self._leases = LeaseClock(env.config.limits.lease_looks_max, is_revoked)
+        self._is_revoked = is_revoked
         self._is_expiry_in_flight = False
         """True while a batch of expiries is in flight; the next batch waits for it."""
-        self._is_taking_over = False
+        self.is_taking_over = False
         """True if this node leads but has not started the lease clock yet."""
         self._inherited_slot: Slot | None = None
         """The last slot that may hold an entry proposed by an earlier leader. None: not known yet."""
@@ -48,11 +50,11 @@ class LeaseKeeper:
 
     def lead(self, now: float) -> None:
         """Take over the leases on election; each gets a full TTL."""
-        self._is_taking_over, self._inherited_slot = True, None
+        self.is_taking_over, self._inherited_slot = True, None
         self.take_over(now)
 
     def follow(self) -> None:
-        self._is_taking_over = False
+        self.is_taking_over = False
         self._leases.follow()
 
     def tick(self, now: float) -> None:
@@ -67,8 +69,8 @@ class LeaseKeeper:
 
     def take_over(self, now: float) -> None:
         """Start timing leases once earlier leaders' entries are folded: later grants are this leader's."""
-        if self._is_taking_over and self._has_folded_inherited():
-            self._is_taking_over = False
+        if self.is_taking_over and self._has_folded_inherited():
+            self.is_taking_over = False
             self._leases.lead(now, self._space.leases)
 
     def _has_folded_inherited(self) -> bool:
@@ -156,6 +158,10 @@ class LeaseKeeper:
         """
         return ChainMap(self._renewing, self._admission.revoking)
 
+    def _label(self, lease: int) -> str:
+        is_revoked = self._is_revoked(lease, self._space.leases[lease].granted_revision)
+        return f"lease {lease} {'of a revoked identity' if is_revoked else 'expired'}"
+
     def _expire_batch(self) -> None:
         """Submit a batch of lease expiries, unless one is in flight. After a leader change all leases may
         fall due at once. Revoking them together would block every node for seconds and cause another
@@ -171,7 +177,7 @@ class LeaseKeeper:
         )
         if not leases:
             return
-        offers = [Offer(mutations=(LeaseRevoke(lease),), label=f"lease {lease} expired") for lease in leases]
+        offers = [Offer(mutations=(LeaseRevoke(lease),), label=self._label(lease)) for lease in leases]
         batch = unpack_batch(pack_nameless(offers, self._space.revision), limits)
 
         def folded(result: list[Verdict] | JournalError) -> None:

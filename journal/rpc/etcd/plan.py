@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from journal.intake.compares import Compare, Test, deferred
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX
+from journal.model.etcd import LABEL as LABEL
 from journal.offers import Delete, DeleteRange, Mutation, Offer, Put
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX, Operation, operations
@@ -19,7 +20,6 @@ from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record
 from journal.space.work import Steps
 
-LABEL: Final = "etcd"
 DELETED_KEYS_MAX: Final = 100_000
 """Limit on keys deleted by one request. This many take seconds, during which no other write is applied."""
 

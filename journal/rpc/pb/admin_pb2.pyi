@@ -136,3 +136,63 @@ class Conflict(_message.Message):
     winner: str
     why: str
     def __init__(self, revision: _Optional[int] = ..., client: _Optional[bytes] = ..., label: _Optional[str] = ..., lost_to: _Optional[int] = ..., winner: _Optional[str] = ..., why: _Optional[str] = ...) -> None: ...
+
+class UsageRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class UsageReply(_message.Message):
+    __slots__ = ("applications",)
+    APPLICATIONS_FIELD_NUMBER: _ClassVar[int]
+    applications: _containers.RepeatedCompositeFieldContainer[ApplicationUsage]
+    def __init__(self, applications: _Optional[_Iterable[_Union[ApplicationUsage, _Mapping]]] = ...) -> None: ...
+
+class ApplicationUsage(_message.Message):
+    __slots__ = ("who", "bytes", "leases", "leased_keys", "tails", "is_counting", "bytes_max", "leases_max", "tails_max")
+    WHO_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    LEASES_FIELD_NUMBER: _ClassVar[int]
+    LEASED_KEYS_FIELD_NUMBER: _ClassVar[int]
+    TAILS_FIELD_NUMBER: _ClassVar[int]
+    IS_COUNTING_FIELD_NUMBER: _ClassVar[int]
+    BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    LEASES_MAX_FIELD_NUMBER: _ClassVar[int]
+    TAILS_MAX_FIELD_NUMBER: _ClassVar[int]
+    who: str
+    bytes: int
+    leases: int
+    leased_keys: int
+    tails: int
+    is_counting: bool
+    bytes_max: int
+    leases_max: int
+    tails_max: int
+    def __init__(self, who: _Optional[str] = ..., bytes: _Optional[int] = ..., leases: _Optional[int] = ..., leased_keys: _Optional[int] = ..., tails: _Optional[int] = ..., is_counting: _Optional[bool] = ..., bytes_max: _Optional[int] = ..., leases_max: _Optional[int] = ..., tails_max: _Optional[int] = ...) -> None: ...
+
+class LeasesRequest(_message.Message):
+    __slots__ = ("start", "end")
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    start: int
+    end: int
+    def __init__(self, start: _Optional[int] = ..., end: _Optional[int] = ...) -> None: ...
+
+class LeasesReply(_message.Message):
+    __slots__ = ("leases", "next")
+    LEASES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    leases: _containers.RepeatedCompositeFieldContainer[LeaseSummary]
+    next: int
+    def __init__(self, leases: _Optional[_Iterable[_Union[LeaseSummary, _Mapping]]] = ..., next: _Optional[int] = ...) -> None: ...
+
+class LeaseSummary(_message.Message):
+    __slots__ = ("lease", "ttl_ms", "granted_revision", "keys")
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    GRANTED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    lease: int
+    ttl_ms: int
+    granted_revision: int
+    keys: int
+    def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., granted_revision: _Optional[int] = ..., keys: _Optional[int] = ...) -> None: ...

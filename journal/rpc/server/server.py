@@ -40,6 +40,7 @@ from journal.rpc.server.revocations import Revocations
 from journal.rpc.server.service import Service
 from journal.rpc.server.submissions import Submissions
 from journal.rpc.server.tails import Tails
+from journal.rpc.server.usage import UsageService
 from journal.rpc.server.vault import VaultService
 from journal.security.access import Access
 from journal.security.authority import LIFE
@@ -124,6 +125,8 @@ class Server:
         peers = Peers(self.edge, self._transport)
         unary = _unary_handlers(service, VaultService(self._vault, self.edge))
         unary |= IdentityService(self.edge, self._registrar).handlers
+        usage = UsageService(self.edge)
+        unary |= {methods.USAGE: usage.usage, methods.LEASES: usage.leases}
 
         heartbeats = Heartbeats()
 

@@ -18,6 +18,7 @@ from journal.errors import JournalError, LeaseNotFound, RecordDamaged, StorageEr
 from journal.node import Node
 from journal.offers import Verdict
 from journal.paxos.changes import MemberChange
+from journal.security.policy import Caller
 from journal.snapshots.serve import SnapshotPart
 from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
@@ -47,6 +48,9 @@ class _Submit:
 
 class SimConnection:
     """A client's connection to one node."""
+
+    caller: Caller | None = None
+    """Whom its offers are from. Nothing authorizes them, but an application's quota applies."""
 
     def __init__(self, world: World, place: int, host: Host, *, forwards: bool = False) -> None:
         self._world = world
@@ -113,7 +117,7 @@ class SimConnection:
                 self._reply(life, call, result)
 
         try:
-            life.node.submit(data, reply, forward=forward)
+            life.node.submit(data, reply, self.caller, forward=forward)
         except JournalError as error:
             reply(self._refusal(life, error))
             return

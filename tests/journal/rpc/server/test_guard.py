@@ -188,6 +188,8 @@ def requests(client: Client, role: Role) -> dict[Method, Message]:
         methods.COMPACT: admin_pb2.CompactRequest(),
         methods.CHANGE_MEMBERS: admin_pb2.ChangeMembersRequest(),
         methods.CHAIN: admin_pb2.ChainRequest(),
+        methods.USAGE: admin_pb2.UsageRequest(),
+        methods.LEASES: admin_pb2.LeasesRequest(),
         methods.ACTIVITY: admin_pb2.ActivityRequest(),
         methods.READ_SNAPSHOT: admin_pb2.ReadSnapshotRequest(view=1),
         methods.EXCHANGE: paxos_pb2.Parcel(),
