@@ -8,7 +8,9 @@ The path of an offer::
                           +-> set aside for a long check of its ranges (``aside``), then queued again
                           +-> answered immediately: a duplicate, or certain to be rejected
 
-When the links are congested, clients' batches wait in a ``FairQueue`` before they enter the queue.
+**Parties take turns at the queue** (``work_queue``), and pay for their offers' estimated work (``costs``),
+for their bytes, and for any wait until the pipeline is empty. The work in flight is bounded too, because
+every later offer waits for its fold. When the links are congested, batches first wait in a ``FairQueue``.
 
 **The early check never gives a verdict that the fold would not.** It answers only with permanent facts: a
 verdict already recorded for this offer id, or a failed condition that no later slot can make true again
@@ -21,7 +23,7 @@ folded, and then checked again. It is parked at most once, so a hot key cannot s
 never park an offer: matching them against the in-flight keys would cost more than a slot.
 
 An offer that would cost the nodes too much memory or storage is replaced by one that the fold rejects
-(``footprint``). One whose ranges hold many tombstones is replaced by an equivalent one (``rewrites``).
+(``footprint``). One whose ranges take long to scan is replaced by an equivalent one (``rewrites``).
 
 The early check is the "optimistic certification" of Omega and Meld, run in advance on the leader. Only the
 second run, in the fold, is authoritative.
@@ -37,10 +39,13 @@ from journal.entries import pack_offers
 from journal.errors import JournalError, Overloaded
 from journal.intake.aside import SetAside
 from journal.intake.compares import DEFERRED_AT, is_written, resolved
+from journal.intake.costs import Estimator, Puts
 from journal.intake.entry_check import Decoded
 from journal.intake.fair_queue import FairQueue, backlog_share, is_disk_bound_commit
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
-from journal.intake.rewrites import count_tombstones, has_old_condition, rewritten
+from journal.intake.parties import LEADER, Holdings, Party
+from journal.intake.rewrites import has_old_condition, is_left_to_scan, rewritten
+from journal.intake.work_queue import WorkQueue
 from journal.limits import Limits
 from journal.offer_parts import (
     AT,
@@ -90,8 +95,22 @@ MEASURED_WORK = 256
 CHECK_STEP_DIVISOR = 4
 """A long check does 1/N of an entry's work in each turn, and as much again as other offers took meanwhile."""
 
+BATCH_WORK = 8
+"""The work of taking in one batch and answering it, besides that of its offers."""
+
+SENT_BYTES_PER_WORK = 512
+"""A party is charged one unit of work for this many bytes of its offers, so the largest batch is one turn."""
+
+PIPELINE_ENTRIES = 16
+"""Nothing more is proposed while the work of this many full entries is not folded yet: about 0.4 s."""
+
+STEPPED_WEIGHT = 4
+"""An entry that is folded in steps counts this many times, as it gets less of each loop iteration."""
+
 _KEYED = frozenset((PUT, DELETE, ADJUST, SET_ADD, SET_REMOVE))
 """Mutations whose first operand is the one key that they write."""
+
+_NO_LEASES = frozenset[int]()
 
 _NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
 """Rejection reasons whose revision is the journal's current or compacted one, not a conflicting write's."""
@@ -100,16 +119,17 @@ _NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
 class Submission:
     """One pending client batch and its verdicts so far."""
 
-    __slots__ = ("is_aside", "missing", "raw", "reply", "revoked", "verdicts")
+    __slots__ = ("is_aside", "missing", "party", "raw", "reply", "revoked", "verdicts")
 
-    def __init__(self, raw: RawBatch, reply: Reply) -> None:
+    def __init__(self, raw: RawBatch, reply: Reply, party: Party) -> None:
         self.is_aside = False
+        self.party = party
         self.raw = raw
         self.reply = reply
         self.verdicts: list[Verdict | None] = [None] * len(raw.offers)
         self.missing = len(raw.offers)
         # A revocation always makes the work ``UNKNOWN``, so other batches need not be searched for one.
-        self.revoked = _revoked_by(raw) if raw.work >= UNKNOWN else ()
+        self.revoked = _revoked_by(raw) if raw.work >= UNKNOWN else _NO_LEASES
 
     @property
     def sender(self) -> Hashable:
@@ -126,13 +146,15 @@ class _Part:
     work: int
     """The offers' estimated CPU cost (``space.work``); at most ``entry_work_max`` once they are split."""
     waited: bool = False
+    excess_work: int = 0
+    """What a single offer costs beyond ``entry_work_max``."""
     footprint_bytes: int = 0
     measuring: Steps[Footprint] | None = None
     """The unfinished estimate of the first offer's memory and storage use; a later iteration resumes it."""
     replaced_bytes: int | None = None
     """Size of the values that the offers replace, unless counted in ``work``. None until computed."""
     needs_rewrite: bool = False
-    """True if the part is one offer whose ranges hold many tombstones (``rewrites``)."""
+    """True if the part is one offer whose ranges take long to scan (``rewrites``)."""
     rewriting: tuple[Revision, Steps[RawOffer | Rejected]] | None = None
     """The unfinished rewrite, and the revision that it is valid for."""
 
@@ -150,11 +172,15 @@ class Proposal:
     offers: int = 0
     work: int = 0
     """The estimated CPU cost of folding the entry (``journal.space.work``)."""
+    load: int = 0
+    """What the entry counts towards the limit on the work in flight."""
     is_cost_unknown: bool = False
     """True if the cost of folding the entry depends on the stored data, as for a range delete."""
     proposed_at: float = 0.0
     growth: Growth | None = None
     """How much the entry may enlarge the values it writes. Computed when a later offer is measured."""
+    puts: Puts | None = None
+    """The same for the keys that it may add to a range or a lease."""
 
 
 class Admission:
@@ -165,14 +191,17 @@ class Admission:
         self._space = space
         self._label_of = label_of
         self._limits = limits
-        self._queue: deque[_Part] = deque()
+        self._queue = WorkQueue[_Part](limits.entry_work_max)
         self._backlog = FairQueue[_Part]()
         self._inflight: dict[Slot, Proposal] = {}
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[_Part]] = {}
         self._aside = SetAside[_Part](space)
         self._proposed_work = 0  # since the last step of a long check
-        self._worthwhile: set[bytes] = set()  # the cache of ``count_tombstones``
+        self._checked_for: Submission | None = None  # its other offers may share the last long check
+        self._estimator = Estimator(space)
+        self._load = 0  # of the entries in flight
+        self._offers_held, self._bytes_held = Holdings(), Holdings()
         self._is_held = False
         """True while the first queued offer must wait for an in-flight entry to be folded."""
         self.failed: deque[tuple[Submission, JournalError]] = deque()
@@ -203,11 +232,11 @@ class Admission:
 
     @property
     def waiting(self) -> bool:
-        return not self._is_held if self._queue else False
+        return not self._is_held if self._queue.count else False
 
     @property
     def waiting_calls(self) -> int:
-        return len(self._queue)
+        return self._queue.count
 
     @property
     def has_checks(self) -> bool:
@@ -218,38 +247,47 @@ class Admission:
     def idle(self) -> bool:
         return self.offers == 0
 
-    def submit(self, raw: RawBatch, reply: Reply, *, is_from_client: bool = False) -> None:
+    def submit(self, raw: RawBatch, reply: Reply, *, party: Party = LEADER) -> None:
         """Queue a batch. Either raises ``Overloaded``, or calls ``reply`` exactly once. The leader's own
         batches bypass the fair queue, so that no later grant overtakes the expiry of a lease."""
-        limits, size = self._limits, len(raw.data)
-        must_wait = is_from_client and self._backlog.must_wait(raw.client, size)
+        limits, count, size = self._limits, len(raw.offers), len(raw.data)
+        must_wait = party is not LEADER and self._backlog.must_wait(party, raw.client, size)
         offers_max, bytes_max = limits.offers_inflight_max, limits.inflight_bytes_max
         is_slow = must_wait or (bool(self._aside.clients) and self._may_be_set_aside(raw))
-        if self.offers + len(raw.offers) > (backlog_share(offers_max) if is_slow else offers_max):
+        if not self._offers_held.may_leave(party, offers_max - self.offers - count) or (
+            is_slow and self.offers + count > backlog_share(offers_max)
+        ):
             raise Overloaded("offers_inflight_max", offers_max, RETRY_AFTER_MS)
-        if self.bytes + size > (backlog_share(bytes_max) if is_slow else bytes_max):
+        if not self._bytes_held.may_leave(party, bytes_max - self.bytes - size) or (
+            is_slow and self.bytes + size > backlog_share(bytes_max)
+        ):
             raise Overloaded("inflight_bytes_max", bytes_max, RETRY_AFTER_MS)
         if not raw.offers:
             reply([])
             return
-        self.offers += len(raw.offers)
+        self.offers += count
         self.bytes += size
-        work = raw.work if raw.work - len(raw.offers) < MEASURED_WORK else UNKNOWN
-        submission = Submission(raw, reply)
+        self._offers_held.take(party, count)
+        self._bytes_held.take(party, size)
+        work = raw.work if raw.work - count < MEASURED_WORK else UNKNOWN
+        submission = Submission(raw, reply, party)
         for lease in submission.revoked:
             self.revoking[lease] += 1
         part = _Part(submission, None, work)
         if must_wait:
-            self._backlog.add(raw.client, size, part)
+            self._backlog.add(party, raw.client, size, part)
         else:
-            self._backlog.note_bypass(size)
+            self._backlog.note_bypass(party, size)
             self.waiting_bytes += size
-            self._queue.append(part)
+            self._queue.add(party, raw.client, part)
+
+    def _enqueue(self, part: _Part) -> None:
+        self._queue.add(part.submission.party, part.submission.raw.client, part)
 
     def _take_from_backlog(self) -> None:
         for part in self._backlog.take():
             self.waiting_bytes += len(part.submission.raw.data)
-            self._queue.append(part)
+            self._enqueue(part)
 
     def next_entry(self, time_ms: int, slot: int | None = None) -> Proposal | None:
         """Build the next log entry from the queued offers. Duplicates and certain rejections are answered at
@@ -259,13 +297,20 @@ class Admission:
         ``slot``: where the entry will be proposed. By default no other entries than these are in flight.
         """
         limits = self._limits
+        load_max = PIPELINE_ENTRIES * limits.entry_work_max
+        if self._load >= load_max:
+            self._is_held = True
+            return None
         blobs: list[bytes] = []
         proposal = Proposal(b"", [])
         offers = size = work = seen = replaced_bytes = 0
         replaced_max = limits.entry_work_max * BYTES_PER_WORK
         queue = self._queue
-        while queue and seen < limits.entry_work_max:
-            part = queue[0]
+        while queue.count and seen < limits.entry_work_max:
+            part = queue.first()
+            if part.submission.revoked and self._would_overtake_expiry(part):
+                queue.prefer(LEADER)
+                continue
             if self._aside.clients and self._waits_for_check(part):
                 seen += 1
                 continue
@@ -275,7 +320,7 @@ class Admission:
                 if self._park_repeat(part):
                     continue
             replaces = self._replaces(part, replaced_max)
-            if part.work > limits.entry_work_max and not self._divide(proposal):
+            if part.work > limits.entry_work_max and not self._divide(part, proposal):
                 break
             raw = part.submission.raw
             is_deferred = raw.offers[0][AT] == DEFERRED_AT and len(raw.offers) == 1
@@ -294,7 +339,12 @@ class Admission:
                 or replaced_bytes + replaces > replaced_max
             ):
                 break
-            queue.popleft()
+            load = part.work + part.excess_work + replaces // BYTES_PER_WORK + BATCH_WORK
+            if isinstance(rewrite, tuple) and is_left_to_scan(rewrite, self._space):
+                load = max(load, load_max)
+            # An offer that may need an empty pipeline costs the others a whole pipeline's work.
+            charge = load_max if is_deferred or part.needs_rewrite else load
+            queue.pop(charge + len(raw.data) * count // len(raw.offers) // SENT_BYTES_PER_WORK)
             seen += part.work
             if part.indexes is None:
                 self.waiting_bytes -= len(raw.data)
@@ -317,6 +367,7 @@ class Admission:
                 offers += count
                 size += len(blob)
                 work += part.work
+                proposal.load += load
                 replaced_bytes += replaces
                 if raw.work >= UNKNOWN:
                     proposal.is_cost_unknown = True
@@ -326,7 +377,17 @@ class Admission:
         proposal.value = pack_offers(time_ms, blobs)
         proposal.offers = offers
         proposal.work = work
+        if proposal.is_cost_unknown:
+            proposal.load *= STEPPED_WEIGHT
         return proposal
+
+    def _would_overtake_expiry(self, part: _Part) -> bool:
+        """Return whether the leader's own queued offers end a lease that a client's ``part`` revokes. They
+        must go first: an expiry names only an id, and would end the lease that is granted under it next."""
+        return part.submission.party is not LEADER and any(
+            not own.submission.revoked.isdisjoint(part.submission.revoked)
+            for own in self._queue.items_of(LEADER)
+        )
 
     def _rewrite(self, part: _Part, slot: int | None) -> RawOffer | Rejected | None:
         """Advance the rewrite of the first queued offer, and return its result, which is valid only at the
@@ -344,10 +405,10 @@ class Admission:
                 return tuple(offer)  # the early check answers it
             is_unchanged = has_old_condition(offer, space) and self._aside.try_check(offer, work_max)
             if is_unchanged is None:
-                self._dequeue_aside()
+                self._dequeue_aside(part, UNKNOWN)  # it has emptied the pipeline
                 # A new part, because the offer must be measured again when it returns.
                 unmeasured = _Part(part.submission, part.indexes, UNKNOWN, waited=part.waited)
-                self._aside.add(part.submission.sender, offer, unmeasured)
+                self._aside.add(part.submission.party, part.submission.sender, offer, unmeasured)
                 return None
             part.rewriting = space.revision, rewritten(offer, is_unchanged, space, self._limits)
         return _within(part.rewriting[1], work_max)
@@ -359,10 +420,14 @@ class Admission:
         whether another turn is needed. No slot may be partly folded."""
         aside, work_max = self._aside, self._limits.entry_work_max
         work, self._proposed_work = min(work_max, work_max // CHECK_STEP_DIVISOR + self._proposed_work), 0
-        if aside.is_returning or (self._queue and self._queue[0] is aside.checked):
+        if aside.is_returning or (aside.checked is not None and self._queue.current is aside.checked):
             return False  # the offer still needs its check
-        if part := aside.step(work):
-            self._queue.append(part)
+        if not aside.clients and self._checked_for is not None and self._checked_for.missing:
+            return False
+        part = aside.step(work)
+        self._checked_for = None if part is None else part.submission
+        if part is not None:
+            self._enqueue(part)
         return aside.check is not None
 
     def _may_be_set_aside(self, raw: RawBatch) -> bool:
@@ -378,29 +443,29 @@ class Admission:
         if sender not in clients:
             return False
         if part is not self._aside.checked:
-            clients[sender][1].append(self._dequeue_aside())
+            clients[sender][1].append(self._dequeue_aside(part, 1))
             return True
-        self._queue.popleft()
-        self._requeue(clients.pop(sender)[1])
+        parts = clients.pop(sender)[1]
+        self._queue.insert(parts[1:])
+        self._count_again(parts)
         return False
 
-    def _dequeue_aside(self) -> _Part:
+    def _dequeue_aside(self, part: _Part, work: int) -> _Part:
         """Remove the first queued part. Its batch stops counting as congestion, which would stall others."""
-        part = self._queue.popleft()
+        self._queue.pop(work)
         submission = part.submission
         self._narrow(part, part.indexes or range(len(submission.raw.offers)))
         if not submission.is_aside:
             submission.is_aside = True
-            self._backlog.unanswered_bytes -= len(submission.raw.data)
+            self._backlog.note_answered(submission.party, len(submission.raw.data))
         return part
 
-    def _requeue(self, parts: list[_Part]) -> None:
-        """Put ``parts``, which were set aside, at the front of the queue."""
-        self._queue.extendleft(reversed(parts))
+    def _count_again(self, parts: list[_Part]) -> None:
+        """Count the batches of ``parts``, which were set aside, as congestion again."""
         for part in parts:
             if part.submission.is_aside:
                 part.submission.is_aside = False
-                self._backlog.unanswered_bytes += len(part.submission.raw.data)
+                self._backlog.note_answered(part.submission.party, -len(part.submission.raw.data))
 
     # -- the queue and the slots in flight --------------------------------------
 
@@ -409,7 +474,8 @@ class Admission:
         for slot, proposal in self._inflight.items():
             if _repeats(part, proposal):
                 self._narrow(part, part.indexes or range(len(part.submission.raw.offers)))
-                self._parked.setdefault(slot, []).append(self._queue.popleft())
+                self._parked.setdefault(slot, []).append(part)
+                self._queue.pop(1)
                 return True
         return False
 
@@ -427,23 +493,32 @@ class Admission:
                     part.replaced_bytes = size
         return part.replaced_bytes
 
-    def _divide(self, proposal: Proposal) -> bool:
+    def _divide(self, part: _Part, proposal: Proposal) -> bool:
         """Split the first queued batch into the offers that fit in one entry and a remainder queued after
         them. A single offer is never split, whatever its cost. Return False if nothing can be proposed
         yet."""
-        part, limits = self._queue[0], self._limits
-        in_flight = sum(each.footprint_bytes for other in self._inflight.values() for each in other.parts)
-        if in_flight >= limits.offer_result_bytes_max:
+        limits = self._limits
+        entries = *self._inflight.values(), proposal
+        if (
+            sum(each.footprint_bytes for entry in entries for each in entry.parts)
+            >= limits.offer_result_bytes_max
+        ):
             self._is_held = True
             return False
         submission, work_max = part.submission, limits.entry_work_max
         indexes = range(len(submission.raw.offers)) if part.indexes is None else part.indexes
-        pending, own = partial(self._pending, proposal), Growth()
+        pending, own, own_puts = partial(self._pending, proposal), Growth(), Puts()
+        ahead = partial(self._puts_ahead, proposal, own_puts)
         work = taken = 0
         for index in indexes:
             offer = submission.raw.offers[index]
             is_resumed = part.measuring is not None
-            steps, part.measuring = part.measuring or self._measure(submission, offer, pending, own), None
+            steps, part.measuring = part.measuring, None
+            if steps is None:
+                measuring = measure(offer, self._space, pending, own, limits)
+                steps = self._estimator.estimate(offer, measuring, ahead, work_max)
+                if submission.raw.work >= UNKNOWN:
+                    own_puts.add(offer)
             # A retry of an offer that is already decided. Measuring it again would block the queue.
             is_decided = self._space.seen(submission.raw.client, offer[SEQUENCE]) is not None
             footprint = Footprint() if is_decided else _within(steps, work_max - work)
@@ -452,13 +527,9 @@ class Admission:
                     break
                 part.measuring = steps
                 return False
-            cost = footprint.work + footprint.bytes // BYTES_PER_WORK
+            cost = OFFER if is_decided else footprint.work
             if is_resumed or footprint.exceeds or footprint.needs_rewrite:
-                cost = work_max
-            elif is_decided:
-                cost = OFFER
-            elif cost <= work_max:
-                cost += self._space.work_of(offer, work_max)
+                cost = max(cost, work_max)
             if taken and work + cost > work_max:
                 break
             if footprint.exceeds:
@@ -470,20 +541,18 @@ class Admission:
             if work >= work_max:
                 break
         if taken < len(indexes):
-            self._queue.insert(1, _Part(submission, indexes[taken:], part.work, waited=part.waited))
+            self._queue.insert([_Part(submission, indexes[taken:], part.work, waited=part.waited)])
         if taken < len(indexes) or part.needs_rewrite:
             self._narrow(part, indexes[:taken])
-        part.work = min(work, work_max)
+        part.work, part.excess_work = min(work, work_max), max(work - work_max, 0)
         return True
 
-    def _measure(
-        self, submission: Submission, offer: Any, pending: Callable[[bytes], Iterator[Growth]], own: Growth
-    ) -> Steps[Footprint]:
-        footprint = yield from measure(offer, self._space, pending, own, self._limits)
-        if not footprint.exceeds:
-            counting = count_tombstones(offer, self._space, self._worthwhile)
-            footprint.needs_rewrite, footprint.work = yield from counting
-        return footprint
+    def _puts_ahead(self, proposal: Proposal, own: Puts) -> Iterator[Puts]:
+        """Yield the puts of each in-flight entry, of ``proposal``, and ``own``."""
+        for entry in (*self._inflight.values(), proposal):
+            entry.puts = entry.puts or Puts()
+            yield entry.puts.follow(entry.batches)
+        yield own
 
     def _pending(self, proposal: Proposal, key: bytes) -> Iterator[Growth]:
         """Yield how much each in-flight entry, and ``proposal``, may enlarge the value of ``key``."""
@@ -545,6 +614,7 @@ class Admission:
         assert slot not in self._inflight, slot
         proposal.proposed_at = now
         self._proposed_work += proposal.work
+        self._load += proposal.load
         self._inflight[slot] = proposal
         self._writers.update(dict.fromkeys(proposal.keys, slot))
 
@@ -568,6 +638,7 @@ class Admission:
             self._aside.check.folded(folded)
         proposal = self._inflight.pop(slot, None)
         if proposal is not None:
+            self._load -= proposal.load
             was_disk_bound = is_disk_bound_commit(now - proposal.proposed_at, sync_s)
             self._backlog.note_commit(len(value), now, was_disk_bound=was_disk_bound)
             writers = self._writers
@@ -584,18 +655,19 @@ class Admission:
                     for index, verdict in zip(part.indexes, verdicts, strict=True):
                         self._settle(part.submission, index, verdict)
         for part in self._parked.pop(slot, ()):
-            self._queue.append(part)
+            self._enqueue(part)
         self._take_from_backlog()
 
     def fail(self, queued: JournalError, inflight: JournalError) -> None:
         """Queue an error for every pending batch; ``answer_failed`` sends them. The error is ``queued`` for
         batches that were never proposed, and ``inflight`` for those that may still be chosen."""
         failed: dict[int, tuple[Submission, JournalError]] = {}
-        self._queue.extend(self._backlog.take_all())
+        waiting = [*self._queue, *self._backlog.take_all()]
         for _offer, parts in self._aside.clients.values():
-            self._requeue(parts)
-        self._aside = SetAside(self._space)
-        for part in [*self._queue, *(part for parts in self._parked.values() for part in parts)]:
+            self._count_again(parts)
+            waiting += parts
+        self._aside, self._checked_for = SetAside(self._space), None
+        for part in [*waiting, *(part for parts in self._parked.values() for part in parts)]:
             submission = part.submission
             untouched = submission.missing == len(submission.verdicts)
             failed[id(submission)] = (submission, queued if untouched else inflight)
@@ -604,7 +676,7 @@ class Admission:
                 failed[id(part.submission)] = (part.submission, inflight)
         self._queue.clear()
         self._is_held = False
-        self.waiting_bytes = 0
+        self.waiting_bytes = self._load = 0
         self._parked.clear()
         self._inflight.clear()
         self._writers.clear()
@@ -653,9 +725,12 @@ class Admission:
         return verdict
 
     def _release(self, submission: Submission) -> None:
-        self.offers -= len(submission.raw.offers)
-        self.bytes -= len(submission.raw.data)
-        self._backlog.unanswered_bytes -= len(submission.raw.data)
+        party, count, size = submission.party, len(submission.raw.offers), len(submission.raw.data)
+        self.offers -= count
+        self.bytes -= size
+        self._offers_held.give_back(party, count)
+        self._bytes_held.give_back(party, size)
+        self._backlog.note_answered(party, size)
         for lease in submission.revoked:
             self.revoking[lease] -= 1
             if not self.revoking[lease]:
@@ -671,13 +746,13 @@ def _repeats(part: _Part, proposal: Proposal) -> bool:
     )
 
 
-def _revoked_by(raw: RawBatch) -> Sequence[int]:
-    return [
+def _revoked_by(raw: RawBatch) -> frozenset[int]:
+    return frozenset(
         mutation[LEASE_ID]
         for offer in raw.offers
         for mutation in offer[MUTATIONS]
         if mutation[KIND] == LEASE_REVOKE
-    ]
+    )
 
 
 def _within[T](steps: Steps[T], work_max: int) -> T | None:

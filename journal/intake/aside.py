@@ -1,17 +1,18 @@
 """Offers that wait outside the leader's queue while their old range conditions are checked. PURE.
 
 Such a check can take seconds (``rewrites.RangeCheck``). Meanwhile other clients' offers pass, and those of
-the same client wait behind it, to keep their order. One check runs at a time, in the order of arrival, so the
-cost for each turn and each slot does not grow with the waiting offers.
+the same client wait behind it, to keep their order. One check runs at a time, so the cost for each turn and
+each slot does not grow with the waiting offers. Parties take turns, check by check.
 
 A checked offer returns to the *back* of the queue, so that many of them cannot starve the others. Its client
-stays set aside until the offer has reached the front, because that client's later offers may be ahead of it.
+stays set aside until it is that offer's turn, because the client's later offers may be ahead of it.
 """
 
-from collections import OrderedDict
 from collections.abc import Hashable
 
+from journal.intake.parties import Party
 from journal.intake.rewrites import RangeCheck
+from journal.intake.work_queue import WorkQueue
 from journal.offer_parts import RawOffer
 from journal.offers import Rejected
 from journal.space import Space
@@ -22,7 +23,8 @@ class SetAside[T]:
 
     def __init__(self, space: Space) -> None:
         self._space = space
-        self.clients: OrderedDict[Hashable, tuple[RawOffer, list[T]]] = OrderedDict()
+        self.clients: dict[Hashable, tuple[RawOffer, list[T]]] = {}
+        self._unchecked = WorkQueue[Hashable](1)
         self.check: RangeCheck | None = None
         """The current check. It must be told of every folded slot."""
         self.checked: T | None = None
@@ -31,24 +33,26 @@ class SetAside[T]:
     @property
     def is_returning(self) -> bool:
         """True while the client of ``checked`` is still set aside for it."""
-        return bool(self.clients) and next(iter(self.clients.values()))[1][0] is self.checked
+        return len(self.clients) > self._unchecked.count
 
-    def add(self, client: Hashable, offer: RawOffer, part: T) -> None:
+    def add(self, party: Party, client: Hashable, offer: RawOffer, part: T) -> None:
         """Set ``client`` aside until ``offer``, the only one of ``part``, is checked."""
         assert client not in self.clients, client
         self.clients[client] = offer, [part]
+        self._unchecked.add(party, b"", client)
 
     def step(self, work_max: int) -> T | None:
-        """Advance the check of the first client's offer. Return its part once the check has finished."""
+        """Advance the check of the next client's offer. Return its part once the check has finished."""
         self.checked = None
-        if not self.clients:
+        if not self._unchecked.count:
             self.check = None
             return None
-        offer, parts = next(iter(self.clients.values()))
+        offer, parts = self.clients[self._unchecked.first()]
         if self.check is None or not self.check.answers(offer):
             self.check = RangeCheck(offer, self._space)
         self.check.advance(work_max)
         if self.check.result is not None:
+            self._unchecked.pop(1)
             self.checked = parts[0]
         return self.checked
 

@@ -1,20 +1,25 @@
 """A fair queue for batches that arrive faster than the links between nodes can carry them. PURE.
 
 Slots commit in order, so a small write cannot overtake an import once that is proposed. The backlog therefore
-waits here, and only a window of it is admitted. Clients get equal numbers of bytes, as in weighted fair
+waits here, and only a window of it is admitted. Parties get equal numbers of bytes, as in weighted fair
 queueing, and each client's batches keep their order. As in FQ-CoDel, a small batch of a client without a
 backlog does not wait at all.
 
 The window is the number of bytes committed in the last few seconds, which bounds a small write's wait. A
 client's ``SendWindow`` tracks latency instead. Here that would mislead: one entry can be half of the load.
+
+Admitted batches need not be on the links: they may wait for their party's turn (``work_queue``), for minutes
+if they are much work. So the party with the most admitted bytes never keeps all others out.
 """
 
 import heapq
 import itertools
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from math import inf
 from typing import Final, NamedTuple
+
+from journal.intake.parties import Holdings, Party
 
 WINDOW_S: Final = 2.5
 """The congestion window is the bytes committed in this many recent seconds. This must exceed the commit
@@ -43,17 +48,23 @@ class _Waiting[T](NamedTuple):
     finish: float
     """The batch's virtual finish time, as in weighted fair queueing."""
     number: int
+    start: float
+    party: Party
     client: bytes
     size: int
     batch: T
 
 
 class FairQueue[T]:
-    """Client batches held back while too many bytes are unanswered, and released fairly among clients."""
+    """Client batches held back while too many bytes are unanswered, and released fairly among parties."""
+
+    reserved_bytes = 256 * 1024
+    """The window of all other parties together, however much the first one has admitted."""
 
     def __init__(self) -> None:
         self.unanswered_bytes = 0
-        """Size of the admitted batches. The owner subtracts each batch when it is answered."""
+        """Size of the admitted batches, until ``note_answered``."""
+        self._admitted = Holdings()
         self._commits: deque[tuple[float, int]] = deque()
         self._committed_bytes = 0
         self._late_at = -inf
@@ -61,8 +72,10 @@ class FairQueue[T]:
         self._heap: list[_Waiting[T]] = []
         self._numbers = itertools.count()
         self._virtual_time = 0.0
-        self._last: dict[bytes, _Waiting[T]] = {}
+        self._last: dict[tuple[Party, bytes], _Waiting[T]] = {}
         """The last queued batch of each client that has any queued."""
+        self._clients = Counter[Party]()
+        """The number of those clients."""
         self._overtaking_bytes = 0
 
     def note_commit(self, size: int, now: float, *, was_disk_bound: bool = False) -> None:
@@ -84,19 +97,37 @@ class FairQueue[T]:
     def _is_congested(self) -> bool:
         return bool(self._heap) or not self._has_room
 
-    def must_wait(self, client: bytes, size: int) -> bool:
-        return self._is_congested and (
-            size > SMALL_BYTES or client in self._last or self._overtaking_bytes + size > OVERTAKING_BYTES_MAX
-        )
+    def _may_pass(self, party: Party) -> bool:
+        """Return whether another party has nearly all the admitted bytes."""
+        most = max(self._admitted.values(), default=0)
+        return self._admitted.get(party, 0) < most and self.unanswered_bytes - most < self.reserved_bytes
 
-    def note_bypass(self, size: int) -> None:
+    def must_wait(self, party: Party, client: bytes, size: int) -> bool:
+        if not self._is_congested:
+            return False
+        is_small = size <= SMALL_BYTES and self._overtaking_bytes + size <= OVERTAKING_BYTES_MAX
+        return (party, client) in self._last or not (is_small or self._may_pass(party))
+
+    def note_bypass(self, party: Party, size: int) -> None:
         """Count a batch that is admitted without being queued."""
         self._overtaking_bytes = self._overtaking_bytes + size if self._is_congested else 0
         self.unanswered_bytes += size
+        self._admitted.take(party, size)
 
-    def add(self, client: bytes, size: int, batch: T) -> None:
-        start = self._last[client].finish if client in self._last else self._virtual_time
-        self._last[client] = waiting = _Waiting(start + size, next(self._numbers), client, size, batch)
+    def note_answered(self, party: Party, size: int) -> None:
+        """Stop counting an admitted batch. A negative ``size`` counts it again."""
+        self.unanswered_bytes -= size
+        self._admitted.give_back(party, size)
+
+    def add(self, party: Party, client: bytes, size: int, batch: T) -> None:
+        if last := self._last.get((party, client)):
+            start = last.finish
+        else:
+            start = self._virtual_time
+            self._clients[party] += 1
+        finish = start + size * self._clients[party]  # they divide their party's share
+        waiting = _Waiting(finish, next(self._numbers), start, party, client, size, batch)
+        self._last[party, client] = waiting
         heapq.heappush(self._heap, waiting)
 
     def take(self) -> list[T]:
@@ -106,9 +137,23 @@ class FairQueue[T]:
             waiting = heapq.heappop(self._heap)
             # Virtual time must advance with every batch, or a stream of new clients could starve a large one.
             share = waiting.size / (len(self._heap) + 1)
-            self._virtual_time = max(self._virtual_time + share, waiting.finish - waiting.size)
+            self._virtual_time = max(self._virtual_time + share, waiting.start)
             self._overtaking_bytes = 0
             batches.append(self._release(waiting))
+        if self._heap and any(map(self._may_pass, itertools.islice(self._clients, 2))):
+            batches += self._take_passing()
+        return batches
+
+    def _take_passing(self) -> list[T]:
+        """Dequeue the batches that fit ``reserved_bytes``, of all parties but the one with the most."""
+        first = max(self._admitted, key=self._admitted.__getitem__)
+        batches, kept = [], []
+        for waiting in sorted(self._heap):
+            if waiting.party != first and self.unanswered_bytes - self._admitted[first] < self.reserved_bytes:
+                batches.append(self._release(waiting))
+            else:
+                kept.append(waiting)
+        self._heap = kept
         return batches
 
     def take_all(self, is_wanted: Callable[[T], bool] = lambda _batch: True) -> list[T]:
@@ -119,7 +164,11 @@ class FairQueue[T]:
         return [self._release(waiting) for waiting in selected]
 
     def _release(self, waiting: _Waiting[T]) -> T:
-        if self._last[waiting.client] is waiting:
-            del self._last[waiting.client]
+        party = waiting.party
+        if self._last[party, waiting.client] is waiting:
+            del self._last[party, waiting.client]
+            if others := self._clients.pop(party) - 1:
+                self._clients[party] = others
         self.unanswered_bytes += waiting.size
+        self._admitted.take(party, waiting.size)
         return waiting.batch

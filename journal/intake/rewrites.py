@@ -1,4 +1,4 @@
-"""Equivalent offers that spare the fold a pass over many tombstones. PURE.
+"""Equivalent offers that spare the fold a pass over many tombstones, or over a large range. PURE.
 
 The fold visits every tombstone in a deleted range, and in a range condition that is older than the index of
 recent keys, and rejects the offer beyond ``FOLD_SCAN_RECORDS_MAX``. That cannot change, because earlier
@@ -9,7 +9,8 @@ old condition itself and moves ``at`` to the present, and it replaces range dele
 chosen, whoever leads by then, the fold meets exactly the state that the leader saw. So it has the effect of
 the original, and no verdict that the original could not get. A range condition as a guard would not do: it
 could fail after a change of leader, and a compaction in between would let the early check reject a retry of
-an offer that is then accepted. The price is an empty pipeline, so only many tombstones justify a rewrite.
+an offer that is then accepted. The price is an empty pipeline, so only many tombstones justify a rewrite, or
+an old condition whose scan would fill an entry (``costs``).
 
 The check of an old condition can take seconds, so it may run while other offers are folded (``RangeCheck``).
 It reads each key once, at some revision since it began, and sees the changes of every slot since it began.
@@ -76,28 +77,54 @@ _MARK: Final = b"the leader rewrote this offer: "
 Ranges = Sequence[Sequence[bytes]]
 
 
-def count_tombstones(offer: RawOffer, space: Space, worthwhile: set[bytes]) -> Steps[tuple[bool, int]]:
-    """Return (whether a raw offer is worth rewriting, the work of finding out).
+class Worthwhile:
+    """Digests of the ranges that were found to justify a rewrite, until the next compaction. Finding that out
+    costs more than the rewrite of an empty range, and an outdated entry costs only a needless rewrite."""
 
-    Counting costs more than the rewrite of an empty range. So ``worthwhile`` caches hashes of the ranges that
-    had enough tombstones, until the next compaction. An outdated entry costs only a needless rewrite.
-    """
+    def __init__(self) -> None:
+        self.digests: set[bytes] = set()
+
+    def has(self, ranges: Ranges, space: Space) -> bool:
+        return self._digest(ranges, space) in self.digests
+
+    def add(self, ranges: Ranges, space: Space) -> None:
+        if len(self.digests) >= WORTHWHILE_MAX:
+            self.digests.clear()
+        self.digests.add(self._digest(ranges, space))
+
+    @staticmethod
+    def _digest(ranges: Ranges, space: Space) -> bytes:
+        return sha256(msgpack.packb([space.compacted, *ranges])).digest()
+
+
+def count_tombstones(offer: RawOffer, space: Space, worthwhile: Worthwhile) -> Steps[tuple[bool, int]]:
+    """Return (whether its tombstones make a raw offer worth rewriting, the work of finding out)."""
     ranges = [mutation[RANGE] for mutation in offer[MUTATIONS] if mutation[KIND] == DELETE_RANGE]
-    # Entries that are in flight may yet push ``at`` out of the older half of the index of recent keys.
-    floor = space.conditions.recent_floor
-    if floor and space.compacted <= offer[AT] < (floor + space.revision) / 2:
+    if may_be_old(offer, space):
         ranges += offer[RANGES]
     if not ranges:
         return False, 0
-    if (digest := sha256(msgpack.packb([space.compacted, *ranges])).digest()) in worthwhile:
+    if worthwhile.has(ranges, space):
         return True, 0
     steps = _has_tombstones(ranges, space, TOMBSTONES_MIN)
     has_many, work = yield from _bounded(steps, FOLD_SCAN_RECORDS_MAX)
     if has_many:
-        if len(worthwhile) >= WORTHWHILE_MAX:
-            worthwhile.clear()
-        worthwhile.add(digest)
+        worthwhile.add(ranges, space)
     return bool(has_many), work
+
+
+def may_be_old(offer: RawOffer, space: Space) -> bool:
+    """Return whether ``at`` is before the newer half of the index of recent keys, so that the entries in
+    flight may yet push it out."""
+    floor = space.conditions.recent_floor
+    return bool(floor and space.compacted <= offer[AT] < (floor + space.revision) / 2)
+
+
+def is_left_to_scan(offer: RawOffer, space: Space) -> bool:
+    """Return whether the fold must still scan ranges for a raw offer that ``rewritten`` has returned."""
+    return has_old_condition(offer, space) or any(
+        mutation[KIND] == DELETE_RANGE for mutation in offer[MUTATIONS]
+    )
 
 
 def has_old_condition(offer: RawOffer, space: Space) -> bool:

@@ -349,6 +349,8 @@ class NodeLoop:
         if core.leader != self.config.node or self._identities.disowned or self._is_write_queue_full:
             return
         while self._commands and core.can_propose:
+            if self._commands.have_had_turn and self._admission.waiting_calls:
+                break
             command = self._commands.next()
             slot = core.propose(command.value, now)
             assert slot is not None
@@ -368,6 +370,8 @@ class NodeLoop:
                 return
             next_slot = core.chosen + core.slots_in_flight + 1
             proposal = self._admission.next_entry(self.journal_clock.entry_time_ms(), next_slot)
+            if proposal is not None or self._admission.waiting:
+                self._commands.have_had_turn = False
             if proposal is None:
                 if self._admission.waiting:
                     self.wake()

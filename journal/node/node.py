@@ -30,6 +30,7 @@ from journal.errors import (
 from journal.intake.admission import Reply
 from journal.intake.arrivals import Arrivals, Authorizer
 from journal.intake.footprint import explained
+from journal.intake.parties import Party
 from journal.intake.read_barriers import ReadReply
 from journal.model.witness import Witness, check_mark
 from journal.node.config import Environment
@@ -273,18 +274,18 @@ class Node(NodeLoop):
         if self._arrivals:
             self.wake()
 
-    def _admit(self, batch: RawBatch, reply: Reply) -> None:
+    def _admit(self, batch: RawBatch, reply: Reply, party: Party) -> None:
         """Admit a validated batch. Raises as ``submit`` does."""
         if not self._leader_state.leads or self._stopping:
             raise self._leader_state.leader_error()
         if (refusal := self._disk_space.refusal(batch, self._clock.now())) is not None:
             raise refusal
         if batch.base > self.space.revision:
-            self._submit_after_barrier(batch, reply)
+            self._submit_after_barrier(batch, reply, party)
         else:
-            self._enqueue(batch, reply)
+            self._enqueue(batch, reply, party)
 
-    def _submit_after_barrier(self, batch: RawBatch, reply: Reply) -> None:
+    def _submit_after_barrier(self, batch: RawBatch, reply: Reply, party: Party) -> None:
         """Admit a batch whose client has seen a later revision (``base``) than this node, after a read
         barrier. If ``base`` is still ahead then, refuse it: it comes from a recreated or restored cluster,
         which may have decided the offer already. Later commits here would hide that."""
@@ -298,14 +299,14 @@ class Node(NodeLoop):
                 reply(self._leader_state.leader_error())
             else:
                 try:
-                    self._enqueue(batch, reply)
+                    self._enqueue(batch, reply, party)
                 except JournalError as error:
                     reply(error)
 
         self.read_barrier(folded)
 
-    def _enqueue(self, batch: RawBatch, reply: Reply) -> None:
-        self._admission.submit(batch, reply, is_from_client=True)
+    def _enqueue(self, batch: RawBatch, reply: Reply, party: Party) -> None:
+        self._admission.submit(batch, reply, party=party)
         wait_s = self._wait_s(self._clock.now())
         if wait_s == 0:
             self.wake()

@@ -8,7 +8,7 @@ put (``plain``): 1.5 us to validate, 5 to 10 us to fold. The figures were measur
 from collections.abc import Generator, Sequence
 from typing import Any, Final
 
-from journal.offer_parts import EXPECT, KIND, MUTATIONS, RANGES, READS
+from journal.offer_parts import ADJUST_DELTAS, EXPECT, KIND, MUTATIONS, RANGES, READS, SET_MEMBERS
 from journal.offers import ADJUST, DELETE_RANGE, LEASE_REVOKE, SET_ADD, SET_REMOVE
 from journal.space.plain import PUTS_MAX, are_plain
 
@@ -21,7 +21,7 @@ OFFER: Final = 4
 OPERATION: Final = 3
 """Cost of a condition, a mutation, or each key that one of them touches."""
 UNKNOWN: Final = 1 << 40
-"""A huge sentinel added to an offer's cost if the true cost depends on stored data (``Space.work_of``), as
+"""A huge sentinel added to an offer's cost if the true cost depends on stored data (``intake.costs``), as
 for range conditions, deletions by range or lease, and read-modify-write mutations."""
 VALUE_BYTES: Final = 256
 """A read-modify-write mutation costs one unit per this many bytes of the value."""
@@ -39,12 +39,13 @@ def work_of(offer: Sequence[Any]) -> int:
     if not ranges and not expect and len(reads) <= PUTS_MAX and are_plain(mutations):
         return PLAIN * (len(mutations) + max(0, len(reads) - 1))
     work = OFFER + OPERATION * (len(reads) + len(ranges) + len(expect) + len(mutations))
-    if ranges:
-        return UNKNOWN + work
+    unknown = UNKNOWN if ranges else 0
     for mutation in mutations:
-        if mutation[KIND] in STATE_DEPENDENT:
-            return UNKNOWN + work
-    return work
+        if (kind := mutation[KIND]) in STATE_DEPENDENT:
+            unknown = UNKNOWN
+            if kind in (SET_ADD, SET_REMOVE, ADJUST):
+                work += len(mutation[ADJUST_DELTAS if kind == ADJUST else SET_MEMBERS]) - 1
+    return unknown + work
 
 
 def run_to_completion[T](steps: Steps[T]) -> T:

@@ -79,7 +79,7 @@ def a_client_sends_its_whole_import_at_once(patch):
     shape=_shaped(slow_hardware, crash_s=0.0, link_mbit=10.0, import_bytes=20_000_000, shared_uplink=False),
 )
 def small_writes_wait_behind_a_whole_import(patch):
-    patch.setattr(FairQueue, "must_wait", lambda self, client, size: False)
+    patch.setattr(FairQueue, "must_wait", lambda *_arguments: False)
 
 
 @mutant(20, shape=_shaped(slow_hardware, crash_s=0.0, latency_s=0.15))

@@ -13,6 +13,7 @@ from typing import Any, Final
 from journal.entries import KIND_OFFERS, kind_of
 from journal.errors import JournalError
 from journal.intake.fair_queue import FairQueue
+from journal.intake.parties import Party
 from journal.offer_parts import KIND, LABEL, MUTATIONS, OFFERS
 from journal.offers import LEASE_REVOKE
 from journal.space.work import OPERATION, UNKNOWN, Steps, work_of
@@ -47,6 +48,7 @@ def set_small_budgets(node: Node) -> None:
     node.config = replace(node.config, limits=limits)
     node.parts.admission._limits = node.parts.leases._limits = node._arrivals._limits = limits
     node._inbox.limits = limits
+    node.parts.admission._queue.turn_work = limits.entry_work_max
     node.parts.folding.work_max = limits.turn_work_max
     node.parts.reads._answers_max = limits.turn_answers_max
     node.parts.leases._leases._checks_max = limits.lease_looks_max
@@ -74,12 +76,14 @@ class _CongestedQueue(FairQueue):
     """A fair queue that is congested by only a few batches, so that clients overtake each other without
     megabytes of load."""
 
+    reserved_bytes = 40
+
     @property
     def _has_room(self) -> bool:
         return self.unanswered_bytes < 300
 
-    def must_wait(self, client: bytes, size: int) -> bool:
-        return super().must_wait(client, size * 600)
+    def must_wait(self, party: Party, client: bytes, size: int) -> bool:
+        return super().must_wait(party, client, size * 600)
 
 
 def congest(node: Node) -> None:

@@ -17,11 +17,13 @@ class Command:
 
 
 class CommandQueue:
-    """The leader's membership, compaction and no-op entries. They are rare, and proposed ahead of offers."""
+    """The leader's membership, compaction and no-op entries. They take turns with the entries of offers."""
 
     def __init__(self) -> None:
         self._waiting: deque[Command] = deque()
         self._inflight: dict[Slot, Command] = {}
+        self.have_had_turn = False
+        """True if one was proposed after the last offers. Queued offers then go before the next one."""
 
     def __len__(self) -> int:
         """Return the number of entries not yet proposed."""
@@ -35,6 +37,7 @@ class CommandQueue:
 
     def proposed(self, slot: Slot, command: Command) -> None:
         self._inflight[slot] = command
+        self.have_had_turn = True
 
     def folded(self, slot: Slot, revision: Revision) -> None:
         """Reply to the command that was proposed in ``slot``, if any."""

@@ -36,11 +36,12 @@ from journal.errors import (
 )
 from journal.intake.admission import LARGE_BATCH_BYTES, RETRY_AFTER_MS
 from journal.intake.fair_queue import SMALL_BYTES, FairQueue, backlog_share, is_disk_bound_commit
+from journal.intake.parties import Holdings, Party, client_of, party_of
 from journal.node.config import Environment
 from journal.node.membership.leader_state import LeaderState
 from journal.node.requests import leader_calls
 from journal.node.requests.leader_calls import LEASE_CALLS, SUBMITS, Call, Kind
-from journal.offers import EXPIRED, has_client
+from journal.offers import EXPIRED
 from journal.paxos.core import Paxos
 from journal.paxos.messages import Envelope, Forward, Forwarded, Heartbeat
 from journal.security.policy import Caller
@@ -50,7 +51,8 @@ from journal.types import Ballot, NodeId, Slot
 from journal.util.lazy import dataclass
 
 CALLS_MAX, BYTES_MAX = 16_384, 16 * 1024 * 1024
-"""Limits on a node's unanswered forwarded calls. They share a send queue with its Paxos messages."""
+"""Limits on a node's unanswered forwarded calls. They share a send queue with its Paxos messages. No party
+gets all of them (``parties``)."""
 LEADER_WAIT_S = 5.0
 """How long a queued call waits for a leader (lease calls do not). With no leader, only offers are queued."""
 RESPONSE_TIMEOUT_S, MEMBER_CHANGE_TIMEOUT_S = 10.0, 120.0
@@ -82,6 +84,7 @@ class _Pending:
     deadline: float
     is_repeatable: bool
     client: bytes
+    party: Party
     express_bytes: int = 0
     """Bytes charged to ``EXPRESS_BYTES_MAX`` if this call is sent at high priority; otherwise 0."""
     first_sent_at: float = inf
@@ -118,6 +121,7 @@ class Forwarder:
         self._target: Ballot | None = None
         """Ballot of the leader to which the calls in ``_sent`` were sent."""
         self._number = self._bytes = self._count = self._express_bytes = 0
+        self._calls_held, self._bytes_held = Holdings(), Holdings()
         self._ordinary_calls = Counter[bytes]()
         """Unanswered normal-priority calls per client. Its high-priority calls must not overtake them."""
         self._unsent: deque[_Pending] = deque()
@@ -142,29 +146,37 @@ class Forwarder:
                 "batch", f"{len(argument)} bytes is over batch_bytes_max={self._batch_bytes_max}"
             )
         size = len(argument)
-        client = _client_of(argument) if call.kind in SUBMITS else b""
+        client = client_of(argument) if call.kind in SUBMITS else b""
+        party = party_of(client, call.caller)
         content = _content_of(call, client) if client and size >= LARGE_BATCH_BYTES else None
-        if content in self._by_content and self._count < backlog_share(CALLS_MAX):
+        has_share = self._calls_held.may_leave(party, CALLS_MAX - self._count - 1)
+        if content in self._by_content and has_share and self._count < backlog_share(CALLS_MAX):
             self._by_content[content].repeats.append(call._replace(argument=b""))
             self._count += 1
+            self._calls_held.take(party, 1)
             return
-        must_wait = call.kind in SUBMITS and self._backlog.must_wait(client, size)
+        must_wait = call.kind in SUBMITS and self._backlog.must_wait(party, client, size)
         if call.kind is not Kind.KEEP_ALIVES:  # ``renewals`` bounds those
-            if self._count >= (backlog_share(CALLS_MAX) if must_wait else CALLS_MAX):
+            if not has_share or (must_wait and self._count >= backlog_share(CALLS_MAX)):
                 raise Overloaded("forwarded_calls_max", CALLS_MAX, RETRY_AFTER_MS)
-            if self._count and self._bytes + size > (backlog_share(BYTES_MAX) if must_wait else BYTES_MAX):
+            if self._count and (
+                not self._bytes_held.may_leave(party, BYTES_MAX - self._bytes - size)
+                or (must_wait and self._bytes + size > backlog_share(BYTES_MAX))
+            ):
                 raise Overloaded("forwarded_bytes_max", BYTES_MAX, RETRY_AFTER_MS)
         now = self._clock.now()
         deadline = now + (MEMBER_CHANGE_TIMEOUT_S if call.kind is Kind.CHANGE_MEMBERS else RESPONSE_TIMEOUT_S)
-        pending = _Pending(call, argument, deadline, call.kind in LEASE_CALLS or bool(client), client)
+        pending = _Pending(call, argument, deadline, call.kind in LEASE_CALLS or bool(client), client, party)
         self._choose_lane(pending, may_overtake=bool(client) and not must_wait)
         self._count, self._bytes = self._count + 1, self._bytes + size
+        self._calls_held.take(party, 1)
+        self._bytes_held.take(party, size)
         if content is not None:
             pending.content, self._by_content[content] = content, pending
         if must_wait:
-            self._backlog.add(client, size, pending)
+            self._backlog.add(party, client, size, pending)
         else:
-            self._backlog.note_bypass(size)
+            self._backlog.note_bypass(party, size)
             self._unsent.append(pending)
 
     def _choose_lane(self, pending: _Pending, *, may_overtake: bool) -> None:
@@ -354,7 +366,9 @@ class Forwarder:
         self._by_content.pop(pending.content, None)
         self._count -= 1 + len(pending.repeats)
         self._bytes -= len(pending.argument)
-        self._backlog.unanswered_bytes -= len(pending.argument)
+        self._calls_held.give_back(pending.party, 1 + len(pending.repeats))
+        self._bytes_held.give_back(pending.party, len(pending.argument))
+        self._backlog.note_answered(pending.party, len(pending.argument))
         if pending.is_in_doubt and pending.call.kind in SUBMITS:
             if isinstance(result, list) and EXPIRED in result:  # the caller does not know about the retry
                 result = Unavailable(_unknown(pending.call, "the journal has forgotten this client"))
@@ -362,11 +376,6 @@ class Forwarder:
                 result = Unavailable(_unknown(pending.call, str(result)))
         for call in (pending.call, *pending.repeats):
             call.reply(result)
-
-
-def _client_of(batch: bytes) -> bytes:
-    """Return the client id of a packed batch, which need not be well formed."""
-    return batch[3 : 3 + int.from_bytes(batch[2:3])] if has_client(batch) else b""
 
 
 def _content_of(call: Call, client: bytes) -> Hashable:

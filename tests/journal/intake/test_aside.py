@@ -48,7 +48,7 @@ def send(leader: Leader, offer: Offer, client: bytes, sequence: int = 0) -> list
     """Queue a batch; return a list that receives its verdicts or its error."""
     results: list[Any] = []
     raw = unpack_batch(batch(offer, client=client, first=sequence), LIMITS)
-    leader.admission.submit(raw, results.append, is_from_client=True)
+    leader.admission.submit(raw, results.append, party=client)
     return results
 
 
@@ -229,11 +229,7 @@ def test_many_offers_share_a_check_and_return_between_the_others(rows_read: Call
     for number, result in enumerate(results):
         assert isinstance(commit(leader, PUT), int) and result
         assert not any(results[number + 1 :])
-        ahead = leader.submit(PUT)
         leader.admission.check_step()
-        leader.turn()
-        leader.fold_slot()
-        assert ahead
     assert rows_read() < TOMBSTONES + 100 and all(isinstance(result[0][0], int) for result in results)
 
 

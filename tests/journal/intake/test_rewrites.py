@@ -217,14 +217,14 @@ def test_old_condition_and_range_delete_skip_the_past_of_one_of_many_busy_queues
 
 def test_tombstones_are_counted_once_until_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rewrites, "WORTHWHILE_MAX", 1)
-    leader, worthwhile = aged(), set[bytes]()
+    leader, worthwhile = aged(), rewrites.Worthwhile()
 
     def counted(offer: Offer = CLEAR) -> tuple[bool, int]:
         [raw] = unpack_batch(batch(offer), LIMITS).offers
         return run_to_completion(rewrites.count_tombstones(raw, leader.space, worthwhile))
 
     assert counted(Offer((DeleteRange(b"q/", b"r"),)))[1] and counted()[1]
-    assert counted() == (True, 0) and len(worthwhile) == 1
+    assert counted() == (True, 0) and len(worthwhile.digests) == 1
     leader.world.compact(leader.space.revision)
     assert not counted()[0]
 
@@ -244,7 +244,7 @@ def mostly_compacted(tombstones: int, *, is_swept: bool) -> Leader:
 
 def is_worthwhile(leader: Leader, offer: Offer) -> bool:
     [raw] = unpack_batch(batch(offer), LIMITS).offers
-    return run_to_completion(rewrites.count_tombstones(raw, leader.space, set()))[0]
+    return run_to_completion(rewrites.count_tombstones(raw, leader.space, rewrites.Worthwhile()))[0]
 
 
 @pytest.mark.usefixtures("coarse_index")
@@ -355,7 +355,7 @@ def test_rewrite_does_not_begin_behind_another_offer_of_the_entry() -> None:
     leader.submit(Offer((Put(b"q/b", b""),)))
     leader.submit(CLEAR)
     leader.turn()
-    assert len(leader.in_flight) == 1 and leader.admission._queue[0].rewriting is None
+    assert len(leader.in_flight) == 1 and leader.admission._queue.first().rewriting is None
 
 
 def test_later_writes_do_not_overtake_a_waiting_offer() -> None:
@@ -377,7 +377,7 @@ def test_rewrite_takes_bounded_turns_and_starts_again_if_a_key_changes() -> None
     live = [b"q/n%03d" % number for number in range(100)]
     leader = aged(live=live, limits=Limits(entry_work_max=100))
     leader.submit(CLEAR)
-    while leader.admission._queue[0].rewriting is None:
+    while leader.admission._queue.first().rewriting is None:
         leader.turn()
     leader.world.offer(Offer((Put(b"q/b", b""),)))
     leader.fold()
@@ -446,9 +446,9 @@ def test_compaction_during_a_rewrite_neither_restarts_it_nor_changes_the_effect(
             leader.turn()
         if leader.in_flight:
             break
-        rewriting = leader.admission._queue[0].rewriting
+        rewriting = leader.admission._queue.first().rewriting
         leader.world.compact(leader.space.revision)
-        part = leader.admission._queue[0]
+        part = leader.admission._queue.first()
         leader.fold()
         assert verdicts == [leader.space.revision] and changed_keys(leader) == live
         assert rewriting in (None, part.rewriting)

@@ -186,13 +186,21 @@ async def test_follower_ignores_a_forwarding_response_addressed_to_its_previous_
         assert await world.result(results) == [1]
 
 
-async def test_bytes_of_small_forwarded_writes_that_overtake_a_large_one_are_bounded(autojump_clock):
+async def test_bytes_of_small_forwarded_writes_that_overtake_a_large_one_are_bounded(
+    autojump_clock, monkeypatch
+):
+    def put_in_queue(queue, message, original=SendQueue.put):
+        overtakers[message.number] = message.is_express
+        return original(queue, message)
+
+    overtakers = {}
+    monkeypatch.setattr(SendQueue, "put", put_in_queue)
     async with forwarded() as world:
         for _ in range(2):
             batches = [(b"a", LARGE), *[(b"b", put("k", "v" * 4000))] * 20]
-            large, *small = await through_a_send_queue(world, batches)
+            _large, *small = await through_a_send_queue(world, batches)
             assert small == sorted(small)
-            assert 0 < sum(revision < large for revision in small) <= EXPRESS_BYTES_MAX // 4000
+            assert 0 < sum(map(overtakers.pop, list(overtakers))) <= EXPRESS_BYTES_MAX // 4000
 
 
 async def test_follower_asks_the_leader_about_lost_forwarded_batches_with_exponential_backoff(autojump_clock):
@@ -264,33 +272,35 @@ async def test_lease_grant_does_not_overtake_a_queued_expiry_of_the_same_id(auto
 
 def test_fair_queue_alternates_clients_and_limits_the_small_batches_that_bypass_it():
     queue = FairQueue()
-    queue.note_bypass(WINDOW_BYTES_MIN)
+    queue.reserved_bytes = 0
+    queue.note_bypass(b"c", WINDOW_BYTES_MIN)
     for batch in (b"a1", b"a2", b"b1"):
-        queue.add(batch[:1], 1, batch)
+        queue.add(batch[:1], batch[:1], 1, batch)
     for _ in range(OVERTAKING_BYTES_MAX // SMALL_BYTES):
-        assert not queue.must_wait(b"c", SMALL_BYTES)
-        queue.note_bypass(SMALL_BYTES)
-    assert queue.must_wait(b"c", 1) and queue.take() == []
+        assert not queue.must_wait(b"c", b"c", SMALL_BYTES)
+        queue.note_bypass(b"c", SMALL_BYTES)
+    assert queue.must_wait(b"c", b"c", 1) and queue.take() == []
     queue.unanswered_bytes = 0
     assert queue.take() == [b"a1", b"b1", b"a2"]
 
 
 def test_fair_queue_gives_a_client_with_small_batches_as_many_bytes_as_one_with_large():
     queue = FairQueue()
+    queue.reserved_bytes = 0
     for importer in (b"a", b"b", b"c") * 2:
-        queue.add(importer, WINDOW_BYTES_MIN, importer)
+        queue.add(importer, importer, WINDOW_BYTES_MIN, importer)
     assert queue.take() == [b"a"]
     for number in range(100):
-        queue.add(b"small", 1000, number)
+        queue.add(b"small", b"small", 1000, number)
     queue.unanswered_bytes = 0
     assert queue.take() == [*range(100), b"b"]
 
 
 def test_stream_of_new_clients_does_not_starve_a_larger_batch():
     queue, taken = FairQueue(), []
-    queue.add(b"old", 2 * WINDOW_BYTES_MIN, "old")
+    queue.add(b"old", b"old", 2 * WINDOW_BYTES_MIN, "old")
     for number in range(5):
-        queue.add(bytes([number]), WINDOW_BYTES_MIN, "new")
+        queue.add(bytes([number]), bytes([number]), WINDOW_BYTES_MIN, "new")
         queue.unanswered_bytes = 0
         taken += queue.take()
     assert "old" in taken
@@ -298,11 +308,11 @@ def test_stream_of_new_clients_does_not_starve_a_larger_batch():
 
 def test_congestion_window_equals_recently_committed_bytes():
     queue = FairQueue()
-    queue.note_bypass(3 * WINDOW_BYTES_MIN)
+    queue.note_bypass(b"c", 3 * WINDOW_BYTES_MIN)
     queue.note_commit(4 * WINDOW_BYTES_MIN, 0)
-    assert not queue.must_wait(b"c", WINDOW_BYTES_MIN)
+    assert not queue.must_wait(b"c", b"c", WINDOW_BYTES_MIN)
     queue.note_commit(1, WINDOW_S + 1)
-    assert queue.must_wait(b"c", WINDOW_BYTES_MIN)
+    assert queue.must_wait(b"c", b"c", WINDOW_BYTES_MIN)
 
 
 def test_commit_latency_is_attributed_to_the_disk_only_up_to_a_maximum_fsync_time():

@@ -164,25 +164,25 @@ def smallest(client: bytes, first: int, offers: int) -> bytes:
 
 def test_large_batch_is_validated_over_several_loop_iterations() -> None:
     taken: list[bytes] = []
-    arrivals = Arrivals(LIMITS, lambda batch, _reply: taken.append(batch.client))
+    arrivals = Arrivals(LIMITS, lambda batch, *_others: taken.append(batch.client))
     answers: list[Any] = []
     arrivals.add(smallest(b"large", 1, 100), answers.append)
     arrivals.add(pack_batch(b"small", 0, 0, [pack_offer(1, put("a"))]), answers.append)
     turns = 0
     while arrivals:
-        assert taken == [b"large"][: len(taken)]  # the small one does not overtake it
         arrivals.work()
+        assert taken[0] == b"small"
         assert arrivals.work_done <= LIMITS.arrivals_work_max + 4 * LIMITS.offer_operations_max
         turns += 1
     assert turns > 20
-    assert taken == [b"large", b"small"] and answers == []
+    assert taken == [b"small", b"large"] and answers == []
 
 
 def test_batches_awaiting_validation_are_bounded_in_bytes() -> None:
     message = smallest(b"large", 1, 20)
-    limits = replace(LIMITS, inflight_bytes_max=3 * len(message))
+    limits = replace(LIMITS, inflight_bytes_max=7 * len(message) // 2)
     taken: list[RawBatch] = []
-    arrivals = Arrivals(limits, lambda batch, _reply: taken.append(batch))
+    arrivals = Arrivals(limits, lambda batch, *_others: taken.append(batch))
     for _ in range(2):  # the bound is on waiting bytes, not on the total ever received
         for _ in range(3):
             arrivals.add(message, lambda _answer: None)
@@ -195,7 +195,7 @@ def test_batches_awaiting_validation_are_bounded_in_bytes() -> None:
 
 def test_burst_of_batches_is_validated_in_order_over_several_loop_iterations() -> None:
     taken: list[RawBatch] = []
-    arrivals = Arrivals(LIMITS, lambda batch, _reply: taken.append(batch))
+    arrivals = Arrivals(LIMITS, lambda batch, *_others: taken.append(batch))
     for number in range(20):
         arrivals.add(smallest(b"%d" % number, 1, 1), lambda _answer: None)
     assert 0 < len(taken) < 20 and len(taken) + len(arrivals) == 20
