@@ -204,8 +204,10 @@ class Alarm(NamedTuple):
 
 ALARMS = (
     "stopping",
+    "diverged",
     "disowned",
     "removed",
+    "disputed",
     "no_leader",
     "refused",
     "cannot_commit",
@@ -307,6 +309,8 @@ def alarms_of(
     unbounded: str = "",
     refused: str = "",
     stalled_s: float = 0.0,
+    diverged: str = "",
+    disputed: str = "",
 ) -> tuple[Alarm, ...]:
     """Return the active alarms, the most severe first. A node that is out of the cluster (``stopping``,
     ``removed``, or ``disowned`` by its peers for lost data) raises no alarms about leadership or lag.
@@ -315,14 +319,19 @@ def alarms_of(
     leader. ``snapshot``: progress of a snapshot needed to catch up. ``disk_full``: whose disk blocks offers.
     ``damaged``: corrupt records. ``identity``: a certificate problem. ``unbounded``: growth of the history.
     ``refused``: why the leader (or, without one, which peers) refuses this node. ``write_s``: the age of the
-    disk write in progress. ``stalled_s``: how long the node has been leader without being able to commit."""
+    disk write in progress. ``stalled_s``: how long the node has been leader without being able to commit.
+    ``diverged``: a majority has another history. ``disputed``: a peer has, and no majority has this one."""
     alarms = []
     if stopping:
         alarms.append(Alarm("stopping", "stopping"))
+    elif diverged:
+        alarms.append(Alarm("diverged", f"has diverged, and serves nothing: {diverged}"))
     elif disowned:
         alarms.append(Alarm("disowned", f"no longer participates: {disowned}"))
     elif removed:
         alarms.append(Alarm("removed", "was removed from the cluster: stop it"))
+    elif disputed:
+        alarms.append(Alarm("disputed", f"serves nothing: {disputed}"))
     elif leaderless:
         alarms.append(Alarm("no_leader", leaderless))
         if refused:
@@ -363,7 +372,7 @@ def is_stalled(alarms: tuple[Alarm, ...], write_s: float) -> bool:
     return write_s >= WRITE_STALLED_S or any(alarm.name == "cannot_commit" for alarm in alarms)
 
 
-_NOT_READY_ALARMS = ("stopping", "disowned", "removed", "no_leader", "refused")
+_NOT_READY_ALARMS = ("stopping", "diverged", "disowned", "removed", "disputed", "no_leader", "refused")
 
 
 def not_ready(alarms: tuple[Alarm, ...], lag: int) -> str:

@@ -72,6 +72,17 @@ class ProblemType(Declaration, Enum):
     QUORUM = Declaration("journal/quorum", Source.NODES)
     NODE_DISK = Declaration("journal/NODE/disk", Source.NODES)
     NODE_CLOCK = Declaration("node/NODE/clock", Source.NODES, "clock", has_figures=True)
+    NODE_DIVERGED = Declaration("node/NODE/diverged", Source.NODES, is_grave=True)
+    NODE_DISPUTED = Declaration(
+        "node/NODE/disputed",
+        Source.NODES,
+        advice="Start the voters that are down: a majority settles it. If there is a leader, replace the node"
+        " that differs. If all run and none leads, stop them and keep every directory. Save the history that"
+        " you choose, with `synod snapshot save FILE --from-folder DIR`, and restore that file like any"
+        " backup (docs/guides/troubleshooting.md#diverged-nodes)",
+        is_grave=True,
+        has_figures=True,
+    )
     NODE = Declaration("node/NODE/ALARM", Source.NODES, has_figures=True)
     OWN_CLOCK = Declaration("", Source.NODES, "clock")
     CLOCK = Declaration("process/PROGRAM/NAME/clock", Source.NODES, "clock", has_figures=True)

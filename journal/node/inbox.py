@@ -66,6 +66,7 @@ class Inbox:
         self._space = parts.space
         self._validator = parts.checked
         self._identities = parts.identities
+        self._agreement = parts.agreement
         self._snapshots = parts.snapshots
         self._disk_repair = parts.care
         self._writer = parts.writer
@@ -76,6 +77,8 @@ class Inbox:
 
     def deliver(self, envelope: Envelope) -> None:
         """Queue a received message, and wake the loop if it needs prompt handling."""
+        if not self._agreement.admits(envelope):
+            return
         message = envelope.message
         if type(message) is Accepted:
             may_wait = max(message.slots, default=0) <= self._core.chosen

@@ -20,6 +20,7 @@ from journal.node.fold.folding import Folding
 from journal.node.fold.tails import TailHub
 from journal.node.lease.keeper import LeaseKeeper
 from journal.node.lease.renewals import Renewals
+from journal.node.membership.agreement import Agreement
 from journal.node.membership.incarnations import Identities
 from journal.node.membership.leader_state import LeaderState
 from journal.node.membership.manager import MembershipManager
@@ -31,6 +32,7 @@ from journal.paxos.core import Paxos
 from journal.paxos.membership import Membership
 from journal.ports import Driver
 from journal.repair.disk_repair import DiskRepair
+from journal.repair.divergence import ChainComparison
 from journal.repair.old_copies import StoragePositions
 from journal.snapshots.catchup import CatchUp
 from journal.space import Space
@@ -49,6 +51,8 @@ class Parts:
     identities: Identities
     course: StoragePositions
     """The members' fsync counts, to detect a data directory that was restored from an old copy."""
+    agreement: Agreement
+    """Compares chains with the peers."""
     leader_state: LeaderState
     commands: CommandQueue
     reads: ReadBarriers
@@ -118,6 +122,15 @@ def build(
         config.node, storage, log, limits, retry_s=config.paxos.retry_interval_s, now=clock.now(), log=env.log
     )
     host = SnapshotHost(env, start, membership, tails, writes, folding, node)
+    chains = ChainComparison(
+        storage,
+        space,
+        core,
+        is_installing=lambda: host.catch_up.is_installing,
+        on_damage=care.notice,
+        now=clock.now(),
+        log=env.log,
+    )
     history = AutoCompactor(env, space, admission)
     disk_space = DiskSpace(env, care, core, space, leader_state, writes, history, host.catch_up, disk_free)
     return Parts(
@@ -128,6 +141,7 @@ def build(
         checked=checked,
         identities=identities,
         course=course,
+        agreement=Agreement(env, chains, core, identities, writes, node.wake),
         leader_state=leader_state,
         commands=commands,
         reads=ReadBarriers(limits.reads_inflight_max, config.read_timeout_s, limits.turn_answers_max),

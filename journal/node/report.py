@@ -59,6 +59,7 @@ class Report:
         elif (to_leader := self._links().get(core.leader)) is not None and to_leader.is_refused:
             refused = to_leader.why
         disk_full, is_peer_full = self._disk_full()
+        chains = self._parts.agreement.chains
         return alarms_of(
             stopping=stopping,
             disowned=self._parts.identities.disowned,
@@ -76,6 +77,8 @@ class Report:
             identity=self._identity_text(),
             refused=refused,
             stalled_s=core.stalled_s,
+            diverged=chains.describe_outvoted() if chains.outvoted_at else "",
+            disputed=chains.describe_doubt(),
             unbounded=self._parts.disk_space.unbounded_text(),
         )
 

@@ -236,5 +236,6 @@ class ChainComparison:
         return (
             f"the history of node {node} differs from a majority's at slot {self.outvoted_at}. Keep its"
             " directory, which may hold acknowledged writes that the others lack, and let it rejoin under a"
-            f" new number, with `synod member replace {node} NEW=HOST:PORT` or --rejoin"
+            f" new number, with `synod member replace {node} NEW=HOST:PORT` or --rejoin. If there is no"
+            " leader, run `synod quorum`"
         )

@@ -236,7 +236,7 @@ class LevelDBStorage(_Reads):
         """Disable writes. LevelDB also fails a write with the damage that an earlier merge has found."""
         if self._failed is None or self._failure_kind is DiskFull:  # only a full disk gives way to worse
             self._failure_kind = _kind_of(error)
-        self._failed = f"a write failed: {error}"
+        self._failed = f"a write failed: {_text_of(error)}"
         return self._failure_kind(f"{self._path}: {self._failed}")
 
     def _is_last_batch_of_log(self) -> bool:
@@ -463,7 +463,7 @@ def _open_error(path: Path, error: plyvel.Error) -> DataFolderError | StorageFai
 
 
 def _failed(path: Path, error: Exception) -> StorageFailed:
-    return _kind_of(error)(f"{path}: read failed: {error}")
+    return _kind_of(error)(f"{path}: read failed: {_text_of(error)}")
 
 
 def _kind_of(error: Exception) -> type[StorageFailed]:

@@ -10,6 +10,7 @@ from dataclasses import field
 from itertools import chain, combinations
 from typing import Any
 
+from cluster.status.problems import ProblemType
 from journal.repair.old_copies import OLD_COPY
 from journal.status import NodeMember, NodeStatus, PeerStatus
 from journal.types import NodeId
@@ -130,6 +131,12 @@ class _Case:
             n for n in self.voters if n in self.said and f"node {n} {OLD_COPY}" in self.said[n].health
         ]
         """The voters whose data is an old copy: they keep still."""
+        self.differing = [
+            node
+            for node, status in sorted(self.said.items())
+            if any(alarm.name in ("diverged", "disputed") for alarm in status.alarms)
+        ]
+        """The nodes whose history differs from another's, and is not a majority's."""
 
     # -- links ---------------------------------------------------------------------------
 
@@ -235,6 +242,8 @@ class _Case:
     def _why_none(self, claims: Sequence[NodeId]) -> str:
         up = [node for node in self.voters if node in self.alive]
         total, needed = len(self.voters), self.needed
+        if self.differing:
+            return f"the nodes' histories differ, and no {needed} of the {total} voters agree on one"
         left = len(up) - len(self.put_back)
         if self.put_back and left < needed:
             rest = f"{left} of {total} voters {_are(left)} left, {needed} are needed"
@@ -265,7 +274,9 @@ class _Case:
         )
 
     def _details(self, leader: NodeId | None) -> Iterable[str]:
-        if leader is None and self.put_back:
+        if leader is None and self.differing:
+            yield ProblemType.NODE_DISPUTED.advice
+        elif leader is None and self.put_back:
             yield self._after_copies()
         if len(self.clusters) > 1:
             yield f"these nodes belong to different clusters: {', '.join(self.clusters)}"

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from cluster.status.problems import Problem
+from cluster.status.problems import Problem, ProblemType
 from cluster.syntax.sizes import size
 from journal.once import statuses
 from journal.security.access import Access, find_access
@@ -33,6 +33,7 @@ lazy from synod.machine.probes import view_machine
 
 WAIT_S = 60.0
 POLL_S = 0.25
+DIVERGENCE = (ProblemType.NODE_DIVERGED, ProblemType.NODE_DISPUTED)
 
 
 @click.command(
@@ -68,8 +69,8 @@ def status(
 ) -> int:
     """Show the health of nodes and other processes.
 
-    Lists each node's role, ballot, revision, lag and disk. Exit code 3 if no node responds, or with --wait
-    if they are not ready in time.
+    Lists each node's role, ballot, revision, lag and disk. Exit code 3 if no node responds, if nodes have
+    diverged, or with --wait if they are not ready in time.
     """
     api, programs = None, []
     if endpoints is None and os.geteuid() == 0 and (here := machine_here(folder)):
@@ -92,7 +93,8 @@ def status(
         warn(f"the endpoints may be outdated: they lack the members at {', '.join(unasked)}")
     if missing:
         raise unavailable(f"not ready after {wait_s:g} s: {missing}", "")
-    return 0 if any(view.said for view in views) else UNAVAILABLE
+    has_diverged = any(problem.type in DIVERGENCE for problem in problems)
+    return 0 if any(view.said for view in views) and not has_diverged else UNAVAILABLE
 
 
 def _wait_ready(

@@ -10,7 +10,7 @@ The other checkers assume one history, so these runs have their own clients, pha
 import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from functools import partial
 from itertools import combinations
 from typing import Any
 
@@ -25,37 +25,19 @@ from journal.space import Folded
 from journal.types import Revision, Slot
 from synod.testing.sim.edge import direct_connection
 from synod.testing.sim.observer import Observer
-from tests.sim import faults
 from tests.sim.watch import Watch
 lazy from synod.testing.sim.host import Host
 lazy from synod.testing.sim.machine import Life
+lazy from tests.sim import faults
 lazy from tests.sim.options import Options
 lazy from tests.sim.world import World
 
-SHARE = 0.06
-"""The probability that a run is of this kind."""
-KEPT_OPTIONS = """nodes election_timeout_s latency_s disk_s window_slots accept_ahead_windows learn_slots
-    flush_interval_s loss repeat reorder reorder_s partition_s picky_s crash_s power_s pause_node_s transfer_s
-    down_s log_slots_retained retain_revisions snapshot_idle_s""".split()  # noqa: SIM905
 RIGHT, WRONG = b"right", b"wrong"
 
 NOT_ACCUSED = "no correct node is said to have diverged"
 CONFIRMED = "no node whose chain differs confirms a read"
 SETTLED = "a majority that agrees serves, and no other node does"
 REMEMBERED = "a restart does not make a node that differs serve"
-
-
-def with_divergence(options: Options) -> Options:
-    rng = random.Random(f"synod-sim/divergence/{options.seed}")
-    if rng.random() >= SHARE or options.link_mbit:
-        return options
-    return diverging(options, rng.choice(("put_back", "put_back", "wrong_fold")))
-
-
-def diverging(options: Options, kind: str) -> Options:
-    """Return options for a run of ``kind``, with the drawn faults that lose no data. Half are idle."""
-    kept = type(options)(seed=options.seed, **{name: getattr(options, name) for name in KEPT_OPTIONS})
-    return replace(kept, divergence=kind, storm_s=2.0, clients=options.seed // 2 % 2)
 
 
 def differ(one: Node, other: Node) -> bool:
@@ -226,15 +208,15 @@ async def _fold_wrongly(world: World, rng: random.Random) -> None:
     assert host.node is not None and isinstance(world.watch, ChainWatch)
     space, world.watch.suspects = host.node.space, {host.number}
     for name in ("fold", "fold_in_steps"):
-
-        def corrupted(
-            slot: Slot, entry: bytes, _batches: Any = None, fold: Any = getattr(space, name)
-        ) -> Any:
-            return fold(slot, entry.replace(RIGHT, WRONG))
-
-        setattr(space, name, corrupted)
+        setattr(space, name, partial(_fold_corrupted, getattr(space, name)))
     world.log(host.number, "FOLDS WRONGLY")
     await _commit(world, list(world.hosts.values()))
+
+
+def _fold_corrupted(
+    fold: Callable[[Slot, bytes], Any], slot: Slot, entry: bytes, _batches: Any = None
+) -> Any:
+    return fold(slot, entry.replace(RIGHT, WRONG))
 
 
 # -- after healing ---------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ from typing import Any
 
 from journal.node import NodeConfig
 from synod.testing.sim.settings import Settings
+from tests.sim.divergence_options import with_divergence
 from tests.sim.scenario_options import with_scenarios
 from tests.sim.small_limits import small_config
 
@@ -134,6 +135,8 @@ class Options(Settings):
     """Mean seconds between losses of a whole disk."""
     put_back_s: float = 0.0
     """Mean seconds between rollbacks of a disk to an earlier copy."""
+    divergence: str = ""
+    """How the nodes' histories part, if they do: ``put_back`` or ``wrong_fold`` (``divergence.py``)."""
     full_disk_s: float = 0.0
     client_death_s: float = 0.0
     spoiled_max: int = 1
@@ -314,7 +317,8 @@ def draw(seed: int, *, pressure: bool | None = None, busy: bool = False) -> Opti
     options = replace(options, one_address=random.Random(f"synod-sim/address/{seed}").random() < 0.25)
     if not busy:
         options = _with_wrong_clocks(options)
-    return with_scenarios(options, may_be_fleet=pressure is None)
+    options = with_scenarios(options, may_be_fleet=pressure is None)
+    return with_divergence(options) if pressure is None and not busy else options
 
 
 def _with_disks_and_members(options: Options, rng: random.Random) -> Options:

@@ -37,7 +37,7 @@ from synod.testing.sim import determinism
 from synod.testing.sim.agenda import Line, Violation
 from synod.testing.sim.edge import DirectConnector, direct_connection
 from synod.testing.sim.host import Host
-from tests.sim import faults, imports, liveness, members
+from tests.sim import divergence, faults, imports, liveness, members
 from tests.sim.options import Options
 from tests.sim.scenarios import run_scenarios
 from tests.sim.workload import client_config, run_client
@@ -72,8 +72,9 @@ def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> 
     began = time.process_time()
     virtual_s = 0.0
     with _format(options):
+        phases = divergence.run_phases if options.divergence else _run_phases
         try:
-            virtual_s = determinism.run(options.seed, partial(world.run, partial(_run_phases, world)))
+            virtual_s = determinism.run(options.seed, partial(world.run, partial(phases, world)))
         except Exception as error:  # from the client library, trio or the simulator
             text = "".join(traceback.format_exception(error)[-12:])
             world.violations.append(Violation(0.0, "a run ends without an exception", f"{error!r}\n{text}"))
@@ -411,6 +412,7 @@ SEEN = {
     "wiped nodes": "WIPED",
     "nodes put back": "PUT BACK",
     "disowned nodes": "node.disowned",
+    "disputes": "peer.differs",
     "full disks": "disk.full",
     "rests": "disk.resting",
     "failed disks": "FAILED",

@@ -1,6 +1,7 @@
 """The simulated cluster, with the checkers of its nodes' internals."""
 
 from synod.testing.sim import world
+from tests.sim.divergence import ChainWatch
 from tests.sim.finality import Finality
 from tests.sim.options import Options
 from tests.sim.watch import Watch
@@ -13,7 +14,7 @@ class World(world.World):
 
     def __init__(self, options: Options, *, trace: bool = False, digest: bool = False) -> None:
         super().__init__(options, trace=trace, digest=digest)
-        self.watch, self.finality = Watch(self), Finality(self)
+        self.watch, self.finality = (ChainWatch if options.divergence else Watch)(self), Finality(self)
         self.wrong_clocks = WrongClocks(self)
         self.holders_are_cut_off = False
         """True if a permanent fault has hit a node that lease renewals pass through."""

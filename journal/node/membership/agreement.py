@@ -12,7 +12,7 @@ from journal.repair.divergence import ChainComparison
 
 
 class Agreement:
-    """Keeps a node apart from the peers whose chain differs, and from clients while it may be the wrong one."""
+    """Keeps a node apart from peers whose chain differs, and from clients while it may be the wrong one."""
 
     def __init__(
         self,
@@ -29,7 +29,7 @@ class Agreement:
         self._was_in_doubt = False
 
     def refusal(self) -> str:
-        """Return why this node serves no client; empty if it does. A disowned one cannot compare its chain."""
+        """Return why this node serves no client; empty if it does. A disowned one can no longer compare."""
         if self._identities.disowned:
             return f"this node no longer participates: {self._identities.disowned}"
         return self.chains.describe_outvoted() if self.chains.outvoted_at else self.chains.describe_doubt()

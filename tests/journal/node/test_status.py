@@ -32,6 +32,8 @@ def test_healthy_node_has_no_alarms_and_is_ready() -> None:
     [
         ({"stopping": True, "leaderless": "no leader"}, ["stopping"], "stopping", "stopping"),
         ({"disowned": "told so"}, ["disowned"], "no longer participates: told so", "no longer participates"),
+        ({"disowned": "so", "diverged": "so"}, ["diverged"], "has diverged, and serves nothing: so", "has"),
+        ({"leaderless": "no leader", "disputed": "so"}, ["disputed"], "serves nothing: so", "serves nothing"),
         ({"removed": True}, ["removed"], "was removed from the cluster: stop it", "was removed"),
         ({"leaderless": "no leader; x"}, ["no_leader"], "no leader; x", "no leader; x"),
         ({"lag": 32}, [], "ok", ""),

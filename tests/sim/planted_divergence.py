@@ -1,0 +1,1 @@
+"""Planted bugs in the detection of divergence. ``hunt.py`` runs them."""
