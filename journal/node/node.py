@@ -278,6 +278,7 @@ class Node(NodeLoop):
         """Admit a validated batch. Raises as ``submit`` does."""
         if not self._leader_state.leads or self._stopping:
             raise self._leader_state.leader_error()
+        self._check_agreed()
         if (refusal := self._disk_space.refusal(batch, self._clock.now())) is not None:
             raise refusal
         if batch.base > self.space.revision:
@@ -341,8 +342,6 @@ class Node(NodeLoop):
         self.check_readable()
         self.check_following()
         at_least = at_least or Revision(0)
-        if linearizable and self._identities.disowned:
-            raise self._leader_state.leader_error()
         if not linearizable and self.space.revision >= at_least and not self.is_fold_deferred:
             reply(self.space.revision)
             return
@@ -351,15 +350,23 @@ class Node(NodeLoop):
         self._driver.wake()  # not ``self.wake``: a read needs a turn, but no faster ticks
 
     def check_readable(self) -> None:
-        """Raise ``Unavailable`` if this node has no key space to read, not even a stale one."""
+        """Raise ``Unavailable`` if this node has no key space to read, or one that may have diverged."""
+        if refusal := self.parts.agreement.refusal():
+            raise Unavailable(refusal)
         self._snapshots.check_readable()
 
     def check_following(self) -> None:
         """Raise ``NotLeader`` if a full disk has made this node miss entries, since one of them may revoke
-        the caller's certificate. The error names the leader, for clients that know no other node."""
+        the caller's certificate. The error names the leader, for clients that know no other node. Also raise
+        it if this node may have diverged."""
+        self._check_agreed()
         if self._core.disk_state.rests and self._report.lag:
             why = f"the disk of node {self.config.node} is full, so it has fallen behind"
             raise NotLeader(*self.leader_endpoint, why)
+
+    def _check_agreed(self) -> None:
+        if refusal := self.parts.agreement.refusal():
+            raise NotLeader(None, None, refusal)
 
     def damaged(self, error: RecordDamaged) -> None:
         """Report a damaged record that a reader of the key space has found."""
@@ -468,6 +475,7 @@ class Node(NodeLoop):
     ) -> None:
         """Read the records after key ``after`` of the snapshot with the client-chosen id ``view``. An empty
         ``after`` opens a snapshot of everything folded so far. ``reply`` may get ``Unavailable``."""
+        self.check_readable()
         self._snapshots.read(view, after, reply)
 
     # -- status -----------------------------------------------------------------------

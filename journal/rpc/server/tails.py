@@ -201,6 +201,7 @@ class Tails:
 
     def _read(self, content: _Content, watch: Watch, share: Share) -> Run[list[Piece]]:
         """Return a tail's next run of commits, encoded as messages; none if its filter hides them all."""
+        self._edge.node.check_readable()
         run = self._runs.reuse(watch, content)
         if run is None:
             bytes_max = self._edge.node.config.limits.tail_message_bytes_max
