@@ -78,7 +78,16 @@ class Limits:
     """Limit on the bytes that one offer computes: the whole value after each ``adjust`` and ``set``, and the
     keys its ranges delete. Beyond it the verdict is ``LIMIT``; put many set members in one mutation."""
     offer_replaced_bytes_max: int = 256 * 1024 * 1024
-    """Bytes of existing values that one offer may overwrite or delete; else it is rejected with ``LIMIT``."""
+    """Bytes of existing values that one offer may overwrite, delete or name in its conditions; else it is
+    rejected with ``LIMIT``. The first lease that it revokes does not count."""
+    offer_deleted_keys_max: int = 100_000
+    """Keys that one offer may delete by ranges, and by revoking further leases."""
+    lease_bytes_max: int = 1024 * 1024 * 1024
+    """Bytes of the values of one lease, not counting those below 1 KiB. Once it has more, an offer that would
+    add to them is rejected with ``LIMIT``. Writes wait while a node reads them at the lease's end."""
+    leased_key_bytes_max: int = 64 * 1024 * 1024
+    """Bytes of all leased keys, which nodes keep in memory. Above this, only keys of up to 256 bytes can be
+    bound to a lease."""
 
     batch_offers_max: int = 4_096
     """Offers in one batch, which is one message from a client."""

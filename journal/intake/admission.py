@@ -486,7 +486,7 @@ class Admission:
             if part.work <= self._limits.entry_work_max:
                 offers = part.submission.raw.offers
                 part_offers = offers if part.indexes is None else [offers[index] for index in part.indexes]
-                size = replaced(part_offers, self._space, bytes_max)
+                size = replaced(part_offers, self._space, self._limits, bytes_max)
                 if size > bytes_max:
                     part.work = UNKNOWN
                 else:

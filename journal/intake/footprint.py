@@ -26,10 +26,13 @@ from journal.offer_parts import (
     KEY,
     KIND,
     LABEL,
+    LEASE_ID,
     MUTATIONS,
     OFFERS,
+    PUT_LEASE,
     PUT_VALUE,
     RANGE,
+    READS,
     SEQUENCE,
     SET_FIELD,
     SET_MEMBERS,
@@ -38,9 +41,11 @@ from journal.offer_parts import (
 )
 from journal.offers import (
     ADJUST,
+    DELETE,
     DELETE_RANGE,
     INT64_MAX,
     LEASE_GRANT,
+    LEASE_REVOKE,
     PUT,
     SET_ADD,
     SET_REMOVE,
@@ -48,8 +53,9 @@ from journal.offers import (
     Rejected,
 )
 from journal.space import Space
+from journal.space.leases import counted_bytes
 from journal.space.range_set import RangeSet
-from journal.space.record import PAYLOAD, VERSION
+from journal.space.record import BOUND_TO, HEAD_BYTES, PAYLOAD, VERSION, Stored, value_of
 from journal.space.work import Steps
 from journal.util.lazy import dataclass
 
@@ -61,9 +67,14 @@ RECORD_BYTES: Final = 128
 """Bytes charged per record in a range delete, on top of its size: an empty record costs memory too."""
 ROWS_TOGETHER: Final = 32
 """Records read at once when measuring a range delete. Few, because each may hold a megabyte."""
+SHORT_KEY_BYTES: Final = 256
+"""A key of this length can be bound despite ``leased_key_bytes_max``, so nobody can lock agents out."""
 
 _COMPUTING: Final = frozenset((ADJUST, SET_ADD, SET_REMOVE))
+_KEYED: Final = _COMPUTING | {PUT, DELETE}
 _MUTATIONS: Final[Callable[[Any], Any]] = itemgetter(6)
+_READS: Final[Callable[[Any], Any]] = itemgetter(READS)
+_EXPECT: Final[Callable[[Any], Any]] = itemgetter(EXPECT)
 _KEY: Final[Callable[[Any], Any]] = itemgetter(1)
 _PAYLOAD: Final[Callable[[Any], Any]] = itemgetter(PAYLOAD)
 _NUMBER_BYTES: Final = 9
@@ -76,7 +87,8 @@ class Footprint:
     result_bytes: int = 0
     """Size of the values that the offer computes and the keys it deletes, which are stored with its slot."""
     replaced_bytes: int = 0
-    """Size of the existing values that are overwritten or deleted."""
+    """Size of the existing values that are overwritten, deleted, or read to check a condition."""
+    deleted_keys: int = 0
     exceeds: str = ""
     """The name of the exceeded limit, if any. Counting stops at that point."""
     needs_rewrite: bool = False
@@ -89,11 +101,13 @@ class Footprint:
         return self.result_bytes + self.replaced_bytes
 
     def check(self, limits: Limits) -> bool:
-        """Return whether the offer's byte counts are within ``limits``; if not, set ``exceeds``."""
+        """Return whether the offer's counts are within ``limits``; if not, set ``exceeds``."""
         if self.result_bytes > limits.offer_result_bytes_max:
             self.exceeds = "offer_result_bytes_max"
         elif self.replaced_bytes > limits.offer_replaced_bytes_max:
             self.exceeds = "offer_replaced_bytes_max"
+        elif self.deleted_keys > limits.offer_deleted_keys_max:
+            self.exceeds = "offer_deleted_keys_max"
         return not self.exceeds
 
 
@@ -142,20 +156,34 @@ def measure(
     """Return the bytes that a raw offer would compute and replace in the current key space.
 
     ``pending`` yields the growth of a key from earlier proposals. ``own`` covers the earlier offers of this
-    batch, and is updated with this one. Lease revocations are not counted: a lease must always be revocable.
+    batch, and is updated with this one. Its first revocation is not counted: a lease must always be
+    revocable.
     """
     footprint = Footprint()
     sizes: dict[bytes, int] = {}
-    counted = RangeSet()
-    for mutation in offer[MUTATIONS]:
+    counted, revoked = RangeSet(), set[int]()
+    written = {mutation[KEY] for mutation in offer[MUTATIONS] if mutation[KIND] in _KEYED}
+    for key in dict.fromkeys(_condition_keys([offer])):
+        if key not in written and footprint.check(limits):
+            size = len(space.versions.current(key)[PAYLOAD])
+            footprint.replaced_bytes += size
+            yield 1 + size // BYTES_PER_WORK
+    for mutation in offer[MUTATIONS] if footprint.check(limits) else ():
         kind = mutation[KIND]
         if kind == DELETE_RANGE:
             for start, end, is_counted in counted.parts(*mutation[RANGE]):
                 if not is_counted:
                     yield from _count_range(space, start, end, footprint, limits)
             counted.add(*mutation[RANGE])
+        elif kind == LEASE_REVOKE and mutation[LEASE_ID] not in revoked:
+            if revoked and (lease := space.leases.get(mutation[LEASE_ID])) is not None:
+                footprint.deleted_keys += len(lease.keys)
+                footprint.result_bytes += lease.key_bytes
+                footprint.replaced_bytes += lease.value_bytes + RECORD_BYTES * len(lease.keys)
+            revoked.add(mutation[LEASE_ID])
         elif kind < LEASE_GRANT:
             key = mutation[KEY]
+            footprint.exceeds = _exceeded_lease_limit(mutation, space, limits)
             if key not in sizes:
                 size = len(space.versions.current(key)[PAYLOAD])
                 footprint.replaced_bytes += size
@@ -173,21 +201,66 @@ def measure(
     return footprint
 
 
-def replaced(offers: Sequence[Sequence[Any]], space: Space, bytes_max: int) -> int:
-    """Return the total size of the current values of the keys that ``offers`` write, up to ``bytes_max``.
+def replaced(offers: Sequence[Sequence[Any]], space: Space, limits: Limits, bytes_max: int) -> int:
+    """Return the total size of the current values of the keys that ``offers`` name; or more than
+    ``bytes_max`` if it is, or if they exceed a limit on leases. Then each must be measured.
+
     This cheap check runs on every batch, and warms the cache for the fold, which reads the same records."""
+    mutations = list(chain.from_iterable(map(_MUTATIONS, offers)))
+    leases = space.lease_table
+    is_near_limit = (
+        leases.value_bytes > limits.lease_bytes_max or leases.key_bytes > limits.leased_key_bytes_max
+    )
     cached, load = space.versions.young.get, space.versions.load
-    records = list(map(cached, map(_KEY, chain.from_iterable(map(_MUTATIONS, offers)))))
+    conditions = _condition_keys(offers)
+    records = list(map(cached, chain(map(_KEY, mutations), conditions)))
     if None not in records:  # the usual case, without a Python instruction for each offer
-        return sum(map(len, map(_PAYLOAD, records)))
-    size = 0
-    for offer in offers:
-        for mutation in offer[MUTATIONS]:
-            if mutation[KIND] < LEASE_GRANT:
-                size += len((cached(mutation[KEY]) or load(mutation[KEY]))[PAYLOAD])
-        if size > bytes_max:
-            break
+        size = sum(map(len, map(_PAYLOAD, records)))
+    else:
+        size = 0
+        for key in [mutation[KEY] for mutation in mutations if mutation[KIND] in _KEYED] + conditions:
+            size += len((cached(key) or load(key))[PAYLOAD])
+            if size > bytes_max:
+                break
+    if size <= bytes_max and is_near_limit:
+        puts = (mutation for mutation in mutations if mutation[KIND] == PUT and mutation[PUT_LEASE])
+        if any(_exceeded_lease_limit(put, space, limits) for put in puts):
+            return bytes_max + 1
     return size
+
+
+def _condition_keys(offers: Sequence[Sequence[Any]]) -> list[bytes]:
+    keys: list[bytes] = [*chain.from_iterable(map(_READS, offers))]
+    return keys + [key for key, _revision in chain.from_iterable(map(_EXPECT, offers))]
+
+
+def _exceeded_lease_limit(mutation: Sequence[Any], space: Space, limits: Limits) -> str:
+    """Return the name of the limit on leases that a mutation of one key would exceed further, if any."""
+    kind, key, leases = mutation[KIND], mutation[KEY], space.lease_table
+    record = space.versions.current(key)
+    lease_id = mutation[PUT_LEASE] if kind == PUT else record[BOUND_TO]
+    if not lease_id:
+        return ""
+    is_new = record[BOUND_TO] != lease_id
+    if is_new and len(key) > SHORT_KEY_BYTES and leases.key_bytes > limits.leased_key_bytes_max:
+        return "leased_key_bytes_max"
+    lease = leases.leases.get(lease_id)
+    if (
+        lease is not None
+        and lease.value_bytes > limits.lease_bytes_max
+        and _enlarges(mutation, record, is_new)
+    ):
+        return "lease_bytes_max"
+    return ""
+
+
+def _enlarges(mutation: Sequence[Any], record: Stored, is_new: bool) -> bool:
+    """Return whether a mutation of a leased key, whose current version is ``record``, may add to the counted
+    bytes of its lease. ``is_new``: it binds the key to that lease."""
+    growth, size = Growth(), len(value_of(record))
+    growth.add(mutation)
+    after = growth.after(mutation[KEY], 0 if mutation[KIND] in (PUT, DELETE, SET_REMOVE) else size)
+    return bool(counted_bytes(HEAD_BYTES + after)) and (is_new or after > size)
 
 
 def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, limits: Limits) -> Steps[None]:
@@ -205,6 +278,7 @@ def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, l
         for key, record in rows:
             if record[VERSION]:
                 live += 1
+                footprint.deleted_keys += 1
                 footprint.result_bytes += len(key)
                 footprint.replaced_bytes += len(record[PAYLOAD]) + RECORD_BYTES
         scanned += len(rows)

@@ -18,8 +18,9 @@ import msgpack
 
 from journal.errors import DataFolderError, RecordDamaged
 from journal.limits import Limits
+from journal.repair.replay import RECORDS_PER_BATCH, Replay
 from journal.space import Space
-from journal.storage import Storage, Write
+from journal.storage import Storage
 from journal.storage.log import LogStore
 from journal.storage.positions import maintenance_writes
 from journal.storage.records import (
@@ -37,8 +38,6 @@ from journal.storage.records import (
 )
 from journal.storage.state import read_state
 from journal.types import Slot
-
-RECORDS_PER_BATCH = 2_000
 
 
 def is_key_space_damage(error: RecordDamaged) -> bool:
@@ -102,8 +101,7 @@ async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
     space = Space.load(
         storage, cache_records_max=limits.space_cache_records_max, log_reach_bytes=limits.log_reach_bytes
     )
-    log = LogStore(storage, limits)
-    writes: list[Write] = []
+    log, replay = LogStore(storage, limits), Replay(space, storage)
     while space.applied < folded:
         try:
             entries = log.read(Slot(space.applied + 1), folded, limits.learn_bytes_max)
@@ -112,10 +110,7 @@ async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
         if not entries:
             break
         for entry in entries:
-            writes.extend(space.fold(entry.slot, entry.value).writes)
-            if len(writes) >= RECORDS_PER_BATCH:
-                await storage.write(writes, sync=False)
-                space.flushed(space.applied)
-                writes = []
-    await storage.write([*writes, (REBUILD, None)], sync=True)
+            await replay.fold(entry.slot, entry.value)
+    await replay.flush()
+    await storage.write([(REBUILD, None)], sync=True)
     return space.applied, Slot(folded)

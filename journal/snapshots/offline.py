@@ -23,6 +23,7 @@ from journal.paxos.effects import Effects
 from journal.paxos.membership import Membership
 from journal.repair.old_copies import old_copies
 from journal.repair.rebuild import check_space, is_key_space_damage, mark, needs_rebuild, rebuild
+from journal.repair.replay import Replay
 from journal.snapshots.file import SnapshotWriter
 from journal.snapshots.format import FORMAT, Header
 from journal.snapshots.records import Trailer, unpack_records
@@ -239,15 +240,14 @@ async def _fold_accepted(best: _Opened, survivors: Sequence[Survivor]) -> int:
     storage, limits = best.storage, Limits()
     check_space(storage)
     space = Space.load(storage, log_reach_bytes=limits.log_reach_bytes)
-    log = LogStore(storage, limits)
+    log, replay = LogStore(storage, limits), Replay(space, storage)
     last_ms = 0
     for entry in recover_suffix(survivors).entries:
         if entry.slot <= space.applied:
             continue
-        folded = space.fold(entry.slot, entry.value)
-        await storage.write([*log.writes_for(Effects(accepted=[entry])), *folded.writes], sync=False)
-        space.flushed(folded.slot)
-        last_ms = folded.time_ms or last_ms
+        await storage.write(log.writes_for(Effects(accepted=[entry])), sync=False)
+        last_ms = (await replay.fold(entry.slot, entry.value)).time_ms or last_ms
+    await replay.flush()
     return last_ms or _last_time(log, space.applied)
 
 

@@ -88,8 +88,9 @@ def _family(
 def history(view: Reader, start: bytes = HISTORY) -> Iterator[Record]:
     """Yield the superseded key versions from the storage key ``start`` on, each with its value."""
     state = read_state(view)
-    compacted = Revision(0) if state is None else state.compacted
-    return ended.history(view, start, compacted)
+    if state is None:
+        return view.iterate(start, family_end(HISTORY))
+    return ended.history(view, start, state.compacted, state.revision)
 
 
 def pack_record(key: bytes, value: bytes) -> bytes:

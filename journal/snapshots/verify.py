@@ -24,6 +24,7 @@ from struct import Struct
 
 from journal.commits import OUTCOME_HEAD, Outcome, outcome_head
 from journal.errors import DataFolderError, JournalError, ProtocolViolation, RecordDamaged, SnapshotDamaged
+from journal.repair.replay import Replay
 from journal.snapshots.file import reading
 from journal.snapshots.records import FAMILIES, walk
 from journal.snapshots.records import history as whole_history
@@ -371,7 +372,8 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         if record[BOUND_TO]:
             bound[key[1:]] = record[BOUND_TO]
     history: dict[tuple[bytes, int], int] = {}
-    for key, raw in storage.iterate(records.HISTORY, family_end(records.HISTORY)):
+    # Later versions are copies for a slot that is not stored yet (``space.moves``).
+    for key, raw in storage.iterate(records.HISTORY, number_key(records.HISTORY, state.revision + 1)):
         record = _decoded(report, key, raw)
         end = int(number_of(key[:9]))
         if record is not None:
@@ -475,17 +477,16 @@ async def _verify_fold(storage: Storage, report: Report, state: State) -> None:
     with tempfile.TemporaryDirectory(prefix="synod-verify-") as scratch:
         replayed = LevelDBStorage(Path(scratch) / "db")
         try:
-            space = Space(replayed)
+            replay = Replay(Space(replayed), replayed)
             for slot in range(1, state.applied + 1):
                 entry = _payload(storage, number_key(records.ACCEPTED, slot))
                 assert entry is not None, "the log was found whole"
                 try:
-                    folded = space.fold(Slot(slot), entry[_BALLOT_BYTES:])
+                    await replay.fold(Slot(slot), entry[_BALLOT_BYTES:])
                 except JournalError as error:
                     report.find(f"slot {slot}: it cannot be folded: {error}")
                     return
-                await replayed.write(folded.writes, sync=False)
-                space.flushed(folded.slot)
+            await replay.flush()
             _compare(storage, replayed, report, state)
         finally:
             replayed.close()
@@ -507,7 +508,8 @@ def _compare(storage: Storage, replayed: Storage, report: Report, state: State) 
                 report.find(f"{_describe_key(expected_record[0])}: it is missing, though the log produces it")
             expected_record = next(expected, None)
         else:
-            if actual_record[1] != expected_record[1]:
+            # Data of 1.1.0: its bindings lack the sizes of their values.
+            if actual_record[1] != expected_record[1] and actual_record[0][:1] != records.BINDING:
                 report.find(f"{_describe_key(actual_record[0])}: it differs from what the log produces")
             actual_record, expected_record = next(stored, None), next(expected, None)
     if read_state(replayed) != settled_state(state):

@@ -39,16 +39,31 @@ from journal.offers import (
     Reason,
     Rejected,
 )
+from journal.space import moves
+from journal.space.leases import counted_bytes
+from journal.space.moves import Move
 from journal.space.mutations import Fields, Refused, adjust, set_add, set_remove
 from journal.space.reached import RangeIndex
-from journal.space.record import ABSENT, BOUND_TO, MODIFIED, VERSION, Stored, succeed, value_of
+from journal.space.record import (
+    ABSENT,
+    BOUND_TO,
+    MODIFIED,
+    PAYLOAD,
+    VERSION,
+    Stored,
+    succeed,
+    value_of,
+    without_value,
+)
 from journal.space.versions import Superseded
-from journal.space.view import StateView
+from journal.space.view import Overlay, StateView
 from journal.space.work import OPERATION, STATE_DEPENDENT, VALUE_BYTES, Steps
 from journal.storage import Write
 
 KEYS_PER_STEP: Final = 256
 """Keys that an offer stages or commits before the fold pauses to let the node do other work."""
+LARGE_BYTES: Final = 16 * 1024
+"""The fold also pauses after each key whose old value has this size."""
 
 
 class Attempt:
@@ -59,6 +74,7 @@ class Attempt:
         "_decoded",
         "_leased",
         "_leases",
+        "_moves",
         "_range_index",
         "_space",
         "_staged",
@@ -72,6 +88,7 @@ class Attempt:
         """[mutation index, result] of the mutations whose effect depends on the state, for tails to read."""
         self._space = space
         self._staged: dict[bytes, Stored] = {}
+        self._moves: dict[bytes, Move] = {}  # for the staged keys whose old values are left in storage
         self._leases: dict[int, int] = {}  # lease -> ttl in ms; 0: revoked
         self._bound: dict[int, int] = {}  # lease -> how many keys this offer binds to it
         self._bound_bytes = 0
@@ -92,6 +109,8 @@ class Attempt:
                     yield from self._apply_in_steps(index, mutation)
                 else:
                     self._apply(index, mutation)
+                    if self._moves:
+                        yield OPERATION
             except Refused as refused:
                 key = mutation[KEY] if mutation[KIND] < LEASE_GRANT else b""
                 if refused.reason is Reason.LEASE:
@@ -152,13 +171,22 @@ class Attempt:
         for count, (key, record) in enumerate(self._staged.items(), 1):
             if count % KEYS_PER_STEP == 0:
                 yield KEYS_PER_STEP
-            old = versions.current(key)
             if record[MODIFIED] != revision:
                 continue  # created and deleted within this offer
-            if old[VERSION] or old[MODIFIED] > space.compacted:
-                superseded.append((key, revision, old))
+            if (move := self._moves.get(key)) is not None:
+                old, old_size = move.head, move.size
+                space.changed.moves[key] = move
+            else:
+                old = versions.current(key)
+                old_size = len(old[PAYLOAD])
+                if old[VERSION] or old[MODIFIED] > space.compacted:
+                    superseded.append((key, revision, old))
             if old[BOUND_TO] != record[BOUND_TO]:
                 leases.rebind(key, old[BOUND_TO], record[BOUND_TO], writes)
+            if old[BOUND_TO] and counted_bytes(old_size):
+                leases.count(old[BOUND_TO], -counted_bytes(old_size))
+            if record[BOUND_TO] and counted_bytes(max(old_size, len(record[PAYLOAD]))):
+                leases.note_size(key, record[BOUND_TO], len(record[PAYLOAD]), writes)
             versions.young[key] = space.changed.records[key] = record
         for lease, ttl_ms in self._leases.items():
             if not ttl_ms and lease in leases.leases:
@@ -169,10 +197,25 @@ class Attempt:
     def _current(self, key: bytes) -> Stored:
         return self._staged.get(key) or self._space.versions.current(key)
 
+    def _replaced(self, key: bytes) -> Stored:
+        """Return the record that this offer replaces if it changes ``key``, maybe without its value."""
+        if key in self._moves:
+            return self._moves[key].head
+        space = self._space
+        old = space.versions.current(key)
+        size = len(old[PAYLOAD])
+        is_large = old[VERSION] and size >= moves.VALUE_BYTES_MIN
+        if is_large and isinstance(space, Overlay) and key not in self._staged:
+            if space.changed.kept_bytes >= moves.KEPT_BYTES_MAX and space.versions.leave_in_storage(key, old):
+                self._moves[key] = Move(key, self.revision, without_value(old), size)
+            else:
+                space.changed.kept_bytes += size
+        return old
+
     def _stage(self, key: bytes, value: bytes, lease: int) -> None:
         """Stage a new value for ``key``. Several mutations of a key in one offer make one version."""
-        old = self._space.versions.current(key)
-        create, modified, version = self._current(key)[:3]
+        old = self._replaced(key)
+        create, modified, version = (self._staged.get(key) or old)[:3]
         if not version:
             create, version = self.revision, 1
         elif modified != self.revision:
@@ -184,7 +227,7 @@ class Attempt:
 
     def _stage_tombstone(self, key: bytes) -> None:
         """Stage a tombstone for ``key``. A key that this same offer created needs none."""
-        old = self._space.versions.current(key)
+        old = self._replaced(key)
         if old[VERSION]:
             old = succeed(old, 0, self.revision, 0, 0, b"", self._space.compacted)
         self._staged[key] = old
@@ -221,6 +264,8 @@ class Attempt:
             self._stage_tombstone(key)
             if count % KEYS_PER_STEP == 0:
                 yield KEYS_PER_STEP
+            elif key in self._moves and self._moves[key].size >= LARGE_BYTES:
+                yield OPERATION
         self.computed.append([index, keys])
 
     # -- leases ---------------------------------------------------------------------

@@ -14,6 +14,7 @@ from journal.limits import FOLD_SCAN_RECORDS_MAX
 from journal.offer_parts import AT, EXPECT, RANGES, READS
 from journal.offers import Reason, Rejected
 from journal.space import plain
+from journal.space.moves import Move
 from journal.space.range_set import RangeSet, between
 from journal.space.recent import RecentKeys
 from journal.space.record import MODIFIED, VERSION, Stored
@@ -26,10 +27,14 @@ EARLY_WORK_MAX: Final = 1_024
 class ChangedKeys:
     """The keys that the slot being folded has changed so far."""
 
-    __slots__ = ("_sorted", "records")
+    __slots__ = ("_sorted", "kept_bytes", "moves", "records")
 
     def __init__(self) -> None:
         self.records: dict[bytes, Stored] = {}
+        self.moves: dict[bytes, Move] = {}
+        """The superseded versions whose values were left in storage, by key."""
+        self.kept_bytes = 0
+        """Bytes of the others that were large enough for that."""
         self._sorted: list[bytes] = []  # keys of ``records``, sorted lazily by ``within``
 
     def within(self, start: bytes, end: bytes, keys_max: int | None = None) -> list[bytes]:

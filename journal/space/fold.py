@@ -19,7 +19,7 @@ Control" (1981), section 4, with the log order as the serial order; incremental 
 in Schwarzkopf et al., "Omega" (2013), section 3.4.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgpack
@@ -42,6 +42,7 @@ from journal.space import plain
 from journal.space.attempt import Attempt
 from journal.space.conditions import ChangedKeys, Conditions
 from journal.space.leases import Lease, LeaseTable
+from journal.space.moves import Move
 from journal.space.recent import RecentKeys
 from journal.space.record import PAYLOAD, VERSION
 from journal.space.scan import read_page
@@ -81,7 +82,9 @@ from journal.util.lazy import dataclass
 from journal.versions import Record
 
 CACHE_BYTES_MAX: Final = 384 * 1024 * 1024
-"""Limit on the payload bytes of cached records. Python adds about 350 bytes of overhead per record."""
+"""Limit on the bytes of cached keys and records. Python adds about 350 bytes of overhead per record."""
+LOADED_BYTES_PER_WORK: Final = 4_096
+"""Reading this many bytes of a large record from storage costs as much as one put."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +111,8 @@ class Folded:
     chain: bytes
     older_bytes: int = 0
     """Bytes of superseded key versions in ``writes``. A small entry can supersede very many."""
+    moves: Collection[Move] = ()
+    """The other superseded versions. They must be copied to the history before ``writes`` are stored."""
 
     @property
     def first_revision(self) -> Revision:
@@ -221,8 +226,8 @@ class Space:
         self._sessions.restore(_family(reader, SESSION))
         for key, payload in _family(reader, LEASE):
             self.lease_table.restore_lease(number_of(key), payload)
-        for key, _payload in _family(reader, BINDING):
-            self.lease_table.restore_binding(key)
+        for key, raw in reader.iterate(BINDING, family_end(BINDING)):
+            self.lease_table.restore_binding(key, verify_checksum(key, raw))
         self._recent.floor = state.recent_floor
         indexed = self.versions.live.restore(reader, state)
         unindexed = self._recent.restore(reader.iterate(RECENT, family_end(RECENT)), self.compacted, indexed)
@@ -244,7 +249,8 @@ class Space:
         return run_to_completion(self._fold(self, slot, entry, batches))
 
     def fold_in_steps(self, slot: Slot, entry: bytes, batches: Sequence[Any] | None = None) -> Steps[Folded]:
-        """Like ``fold``, but as a generator that pauses often, because a single offer can take seconds.
+        """Like ``fold``, but as a generator that pauses often, because a single offer can take seconds. Only
+        this bounds the memory for superseded values (``moves``).
 
         During a pause, reads see the state before the slot, and ``flushed`` may be called. Other folds, offer
         checks and compaction are not allowed. After abandoning the generator, load the space again.
@@ -253,7 +259,9 @@ class Space:
         steps = self._fold(overlay, slot, entry, batches)
         try:
             while True:
-                yield next(steps)
+                loaded = self.versions.bytes_loaded
+                work = next(steps)
+                yield work + (self.versions.bytes_loaded - loaded) // LOADED_BYTES_PER_WORK
                 self.versions.trim()  # otherwise everything the slot has read is evicted in one step
         except StopIteration as stop:
             folded: Folded = stop.value
@@ -303,7 +311,7 @@ class Space:
             chain = yield from chain_link_in_steps(self.chain, (before, revision), slot, entry, body)
         outcome = OUTCOME_HEAD.pack(chain, before, revision) + body
         self.slots.folded(revision, len(entry))
-        changed = view.changed.records
+        changed, moves = view.changed.records, view.changed.moves
         if changed:
             key = number_key(RECENT, slot)
             payload = msgpack.packb([revision, *changed])
@@ -313,9 +321,9 @@ class Space:
         if view is not self:
             yield len(body) // (8 * VALUE_BYTES)
         if changed:
-            yield from self.versions.live.fold(changed, superseded, before)
+            yield from self.versions.live.fold(changed, superseded, before, moves.values())
         floor = self.slots.floor(self._log_reach_bytes)
-        changes = SlotChanges(slot, revision, changed, superseded, outcome)
+        changes = SlotChanges(slot, revision, changed, superseded, outcome, moves)
         yield from self.versions.commit(
             changes, writes, floor=floor, entry_bytes=len(entry), is_overlay=view is not self
         )
@@ -344,6 +352,7 @@ class Space:
             writes,
             chain,
             changes.older_bytes,
+            list(moves.values()) if moves else (),
         )
 
     def _fold_batch(
@@ -497,8 +506,9 @@ class Space:
         work -= UNKNOWN
         for mutation in offer[MUTATIONS]:
             if mutation[KIND] == LEASE_REVOKE:
-                lease = self.leases.get(mutation[LEASE_ID])
-                work += OPERATION * (len(lease.keys) if lease is not None else 0)
+                if (lease := self.leases.get(mutation[LEASE_ID])) is not None:
+                    size = lease.key_bytes + lease.value_bytes
+                    work += OPERATION * len(lease.keys) + size // LOADED_BYTES_PER_WORK
             elif mutation[KIND] == DELETE_RANGE:
                 start, end = mutation[RANGE]
                 rows, _rest = self.versions.rows(start, end, work_max // OPERATION, since=self.compacted)

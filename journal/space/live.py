@@ -23,7 +23,7 @@ can be interrupted at any point, and until it ends reads are only slower.
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -31,6 +31,7 @@ from typing import Final
 from journal.errors import RecordDamaged
 from journal.space import dead_ranges, spans
 from journal.space.copies import Copies, piece_key
+from journal.space.moves import Move
 from journal.space.range_set import between, part_of, resume_at
 from journal.space.recent import RecentKeys
 from journal.space.record import CREATED, MODIFIED, PAYLOAD, VERSION, Stored, Superseded
@@ -188,7 +189,11 @@ class LiveKeys:
     # -- changes --------------------------------------------------------------------
 
     def fold(
-        self, changed: dict[bytes, Stored], superseded: Sequence[Superseded], before: int
+        self,
+        changed: dict[bytes, Stored],
+        superseded: Sequence[Superseded],
+        before: int,
+        moves: Iterable[Move],
     ) -> Steps[None]:
         """Note the new records of a slot that starts after revision ``before``. Until ``folded`` is called,
         reads may still ask about the state before the slot."""
@@ -210,6 +215,11 @@ class LiveKeys:
             for key, _end, record in superseded[index : index + SORTED_TOGETHER]:
                 if len(record[PAYLOAD]) >= spans.DELETION_BYTES and spans.follows_deletion(changed[key]):
                     weights[key] = weights.get(key, 0) + len(record[PAYLOAD]) // spans.DELETION_BYTES
+        for count, move in enumerate(moves, 1):
+            if count % SORTED_TOGETHER == 0:
+                yield ROWS_TOGETHER
+            if spans.follows_deletion(changed[move.key]):
+                weights[move.key] = weights.get(move.key, 0) + move.size // spans.DELETION_BYTES
         all_keys = iter(changed)
         for index in range(0, len(changed) if self.copies.size else 0, ROWS_TOGETHER):
             if index:

@@ -19,7 +19,8 @@ the start of history.
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from itertools import chain
+from itertools import chain, groupby
+from operator import itemgetter
 from typing import Final
 
 import msgpack
@@ -197,10 +198,14 @@ class OlderVersions:
             self._cache_bytes -= dropped
 
 
-def history(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield every superseded version from the storage key ``start`` on, in key order, with its value. Omits
-    those kept only in the log that were superseded at or before ``compacted``. Raises ``RecordDamaged``."""
-    return merge(view.iterate(start, family_end(HISTORY)), _from_pages(view, start, compacted))
+def history(view: Reader, start: bytes, compacted: int, revision: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield every version that was superseded up to ``revision``, from the storage key ``start`` on, in key
+    order, with its value. Omits those kept only in the log that were superseded at or before ``compacted``.
+    Raises ``RecordDamaged``."""
+    stop = number_key(HISTORY, revision + 1)
+    versions = merge(view.iterate(min(start, stop), stop), _from_pages(view, start, compacted))
+    # A version is in both if a crash interrupted its move, and the second fold put it into a page.
+    return (next(copies) for _key, copies in groupby(versions, itemgetter(0)))
 
 
 def _from_pages(view: Reader, start: bytes, compacted: int) -> Iterator[tuple[bytes, bytes]]:

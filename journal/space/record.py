@@ -75,6 +75,17 @@ def head_of(record: Stored) -> bytes:
     return record[PAYLOAD][: HEAD_BYTES - 8 + 8 * record[ORDINAL].bit_count()]
 
 
+def without_value(record: Stored) -> Stored:
+    return (
+        record[CREATED],
+        record[MODIFIED],
+        record[VERSION],
+        record[BOUND_TO],
+        head_of(record),
+        record[ORDINAL],
+    )
+
+
 def value_of(record: Stored) -> bytes:
     return record[PAYLOAD][HEAD_BYTES + 8 * record[ORDINAL].bit_count() - 8 :]
 

@@ -33,6 +33,7 @@ from typing import Final
 from journal.errors import RecordDamaged
 from journal.space import copies, plain
 from journal.space.live import LiveKeys
+from journal.space.moves import Move
 from journal.space.older import Heads, OlderVersions, Page, PlaceOf, first_page
 from journal.space.range_set import between
 from journal.space.recent import RecentKeys
@@ -69,6 +70,10 @@ HISTORY_GET_BYTES: Final = 4_096
 """A lookup in the history decodes a block of LevelDB."""
 TOMBSTONES_CACHED_MAX: Final = 16_384
 """The newest tombstones, which stay in the cache. Most deleted keys are never read again."""
+LARGE_BYTES: Final = 4_096
+"""Loading a record of this size evicts others at once. Smaller ones wait for ``Versions.trim``."""
+READ_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Bytes of records after which ``Versions.rows`` and a step of compaction end."""
 
 
 class SlotChanges:
@@ -79,6 +84,7 @@ class SlotChanges:
         "_keys",
         "changed",
         "floor",
+        "moves",
         "older_bytes",
         "outcome",
         "revision",
@@ -93,6 +99,7 @@ class SlotChanges:
         changed: dict[bytes, Stored],
         superseded: list[Superseded],
         outcome: bytes,
+        moves: dict[bytes, Move],
     ) -> None:
         self.slot = slot
         self.revision = revision
@@ -100,7 +107,8 @@ class SlotChanges:
         self.changed = changed
         """The new current record of each changed key."""
         self.superseded = superseded
-        """The versions that the slot superseded, in order."""
+        """The versions that the slot superseded, in order, except ``moves``."""
+        self.moves = moves
         self.outcome = outcome
         self.floor: int | None = None
         """The revision after which the log holds values that this slot superseded; None if it holds none."""
@@ -114,11 +122,14 @@ class SlotChanges:
             self._keys = sorted(self.changed)
         return between(self._keys, start, end, keys_max)
 
-    def ended(self, key: bytes, end: int) -> Stored:
-        """Return the record of ``key`` that was superseded at revision ``end``, within this slot."""
+    def ended(self, key: bytes, end: int) -> tuple[Stored, bool]:
+        """Return the record of ``key`` that revision ``end`` of this slot superseded, and whether it includes
+        its value."""
+        if (move := self.moves.get(key)) is not None and move.end == end:
+            return move.head, False
         if self._ended is None:
             self._ended = {(key, end): record for key, end, record in self.superseded}
-        return self._ended[key, end]
+        return self._ended[key, end], True
 
 
 class Versions:
@@ -143,8 +154,11 @@ class Versions:
         # old. So a hit needs no bookkeeping, and no operation visits many records at once.
         self.young: dict[bytes, Stored] = {}
         self._old: dict[bytes, Stored] = {}
-        self._young_bytes = 0  # payload bytes; slightly too high if a put replaced a tombstone
+        self._young_bytes = 0  # of keys and payloads; slightly too high if a put replaced a tombstone
         self._old_bytes = 0
+        self._large: deque[bytes] = deque()  # large records that were loaded above the limit since ``trim``
+        self.bytes_loaded = 0
+        """A running total of the large records that were read from storage, by which a fold bounds a step."""
         self._unflushed: deque[SlotChanges] = deque()
         self._uncached: deque[SlotChanges] = deque()  # the oldest of those; their records may be uncached
         self.unstored = DeferredWrites(late_bytes)
@@ -181,11 +195,33 @@ class Versions:
         record = self._old.pop(key, None)
         if record is None:
             record = self._stored(key)
+            size = len(key) + len(record[PAYLOAD])
+            if size >= LARGE_BYTES:
+                self._make_room(key, size)
         else:
-            self._old_bytes -= len(record[PAYLOAD])
+            size = len(key) + len(record[PAYLOAD])
+            self._old_bytes -= size
         self.young[key] = record
-        self._young_bytes += len(record[PAYLOAD])
+        self._young_bytes += size
         return record
+
+    def _make_room(self, key: bytes, size: int) -> None:
+        """Evict records for a large one, without replacing the dict ``young``. The last few that were loaded
+        stay, because the fold relies on finding those of the offer that it is applying."""
+        self.bytes_loaded += size
+        if not self._evict():
+            self._large.append(key)
+            if len(self._large) > plain.PUTS_MAX:
+                oldest = self._large.popleft()
+                if self.young.get(oldest, ABSENT)[MODIFIED] <= self.flushed_revision:
+                    self._uncache(oldest)
+
+    def leave_in_storage(self, key: bytes, record: Stored) -> bool:
+        """Drop the current ``record`` of ``key`` from memory if storage has it; return whether it does."""
+        is_stored = record[MODIFIED] <= self.flushed_revision and key not in self.unstored.records
+        if is_stored:
+            self._uncache(key)
+        return is_stored
 
     def _stored(self, key: bytes) -> Stored:
         """Return the current record of a key that is not in the cache."""
@@ -203,21 +239,32 @@ class Versions:
     def rows(
         self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes] = (), *, since: int
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
-        """Return up to ``rows_max`` (key, current record) pairs of the range in order, and the next key
-        (None at the end). They include the tombstones after revision ``since``, which must not be compacted,
-        and maybe older ones. ``extra``: sorted keys that may be only in the cache."""
+        """Return up to ``rows_max`` (key, current record) pairs of the range in order, fewer if they are
+        large, and the next key (None at the end). They include the tombstones after revision ``since``, which
+        must not be compacted, and maybe older ones. ``extra``: sorted keys that may be only in the cache."""
         rows: list[tuple[bytes, Stored]] = []
+        size = 0
         position: bytes | None = start
         while position is not None and len(rows) < rows_max:
             start, left = position, rows_max - len(rows)
             keys, position = self.live.next_part(start, end, since, left)
             others = between(extra, start, position or end)
             if keys is None:
-                rows += islice(self._rows(start, position or end, left, others), left)
+                more = self._rows(start, position or end, left, others)
             else:
-                for part, copied in self.copied(sorted({*keys, *others})[:left]):
-                    rows += [(key, self.young.get(key) or copied.get(key) or self.load(key)) for key in part]
+                more = self._looked_up(sorted({*keys, *others})[:left])
+            for row in islice(more, left):
+                rows.append(row)
+                size += len(row[1][PAYLOAD])
+                if size > READ_BYTES_MAX:
+                    self.bytes_loaded += size
+                    return rows, row[0] + b"\0"
         return rows, rows[-1][0] + b"\0" if rows and len(rows) == rows_max else None
+
+    def _looked_up(self, listed: list[bytes]) -> Iterator[tuple[bytes, Stored]]:
+        for part, copied in self.copied(listed):
+            for key in part:
+                yield key, self.young.get(key) or copied.get(key) or self.load(key)
 
     def _rows(
         self, start: bytes, end: bytes, rows_max: int, extra: Sequence[bytes]
@@ -302,7 +349,7 @@ class Versions:
         """Cache the current ``record`` of a key that has just been listed."""
         if key not in self.young and key not in self._old:
             self.young[key] = record
-            self._young_bytes += len(record[PAYLOAD])
+            self._young_bytes += len(key) + len(record[PAYLOAD])
 
     # -- older versions ---------------------------------------------------------
 
@@ -311,9 +358,11 @@ class Versions:
         history from ``record`` if that is newer."""
         if record[MODIFIED] <= revision:
             return record
-        record, has_value, _end = self._walk_back(key, record, revision)
+        record, has_value, end = self._walk_back(key, record, revision)
         if has_value or not record[VERSION]:
             return record
+        if end > self.flushed_revision:
+            return Move(key, end, record, 0).read(self._reader)
         return parse(record[PAYLOAD] + self._older.value(key, record[MODIFIED]))
 
     def head_at(self, key: bytes, record: Stored, revision: int) -> Stored:
@@ -378,7 +427,7 @@ class Versions:
         if end > self.flushed_revision:
             for slot in self._unflushed:
                 if end <= slot.revision:
-                    return slot.ended(key, end), True
+                    return slot.ended(key, end)
         stored_key = HISTORY + NUMBER.pack(end) + key
         raw = self._reader.get(stored_key)
         self._history_gets += 1
@@ -410,6 +459,9 @@ class Versions:
         page = Page(floor, 0, [], [], [])
         unstored: dict[bytes, Stored] = {}
         cached_bytes = yield from self._store_superseded(changes, page, unstored, writes)
+        for key, move in changes.moves.items():
+            if not changed[key][VERSION]:
+                self._tombstones.append((key, move.end))
         if page.keys:
             changes.floor = floor
             writes.append(page.record(changes.revision))
@@ -469,10 +521,11 @@ class Versions:
         return cached_bytes
 
     def _add_to_cache(self, changed: dict[bytes, Stored]) -> int:
-        """Put ``changed`` into the cache's young generation; return the bytes that it replaces there."""
+        """Put ``changed`` into the cache's young generation; return the payload bytes replaced there."""
         for key in changed.keys() & self._old.keys():
-            self._old_bytes -= len(self._old.pop(key)[PAYLOAD])
+            self._uncache(key)
         young = self.young
+        self._young_bytes += sum([len(key) for key in changed if key not in young])
         cached_bytes = sum([len(young[key][PAYLOAD]) for key in changed.keys() & young.keys()])
         young.update(changed)
         return cached_bytes
@@ -486,6 +539,7 @@ class Versions:
     def trim(self) -> None:
         """Evict down to the cache limits. This may replace the dict ``young``, so keep no reference to it."""
         if not self._evict():
+            self._large.clear()
             self._old, self._old_bytes = self.young, self._young_bytes
             self.young, self._young_bytes = {}, 0
             self._evict()
@@ -501,7 +555,7 @@ class Versions:
             if not old:
                 return False
             key, record = old.popitem()
-            size = len(record[PAYLOAD])
+            size = len(key) + len(record[PAYLOAD])
             self._old_bytes -= size
             if record[MODIFIED] > flushed:
                 young[key] = record
@@ -562,9 +616,9 @@ class Versions:
         stop = self._sweep_end(compacted)
         if self._cursor >= stop:
             return []
-        rows = list(islice(self._reader.iterate(self._cursor, stop), max_records))
         writes: list[Write] = []
-        for stored_key, _raw in rows:
+        cursor, size = stop, 0
+        for count, (stored_key, raw) in enumerate(self._reader.iterate(self._cursor, stop), 1):
             writes.append((stored_key, None))
             end, key = NUMBER.unpack_from(stored_key, 1)[0], stored_key[9:]
             record = self._peek(key)
@@ -572,18 +626,21 @@ class Versions:
                 self.live.narrow(key, compacted)
                 writes.append((CURRENT + key, None))
                 self._uncache(key)
-        self._cursor = rows[-1][0] + b"\0" if len(rows) == max_records else stop
+            size += len(raw) + len(record[PAYLOAD])
+            if count == max_records or size > READ_BYTES_MAX:
+                cursor = stored_key + b"\0"
+                break
+        self._cursor = cursor
         if self._cursor == stop:
             self.live.swept()
         writes.append((SWEPT, with_checksum(SWEPT, self._cursor)))
         return writes
 
     def _uncache(self, key: bytes) -> None:
-        """Drop a deleted key from the cache, which single-use keys would otherwise fill."""
         if key in self.young:
-            self._young_bytes -= len(self.young.pop(key)[PAYLOAD])
+            self._young_bytes -= len(key) + len(self.young.pop(key)[PAYLOAD])
         elif key in self._old:
-            self._old_bytes -= len(self._old.pop(key)[PAYLOAD])
+            self._old_bytes -= len(key) + len(self._old.pop(key)[PAYLOAD])
 
     def _sweep_end(self, compacted: int) -> bytes:
         # Stop at the flushed revision, or the cursor would skip history that is not yet in storage.

@@ -57,6 +57,7 @@ class _VersionsOverlay:
     def __init__(self, versions: Versions, young: dict[bytes, Stored]) -> None:
         self.young = young
         self.load = versions.current
+        self.leave_in_storage = versions.leave_in_storage
         self._versions = versions
 
     def current(self, key: bytes) -> Stored:

@@ -14,9 +14,13 @@ A few key-space records do not trigger a write: they join the next log write, or
 not fit on disk, key-space records stay in memory and only the log is written. The node runs as usual, and a
 crash only means folding those slots again. The records are written once there is space, or once a compaction
 has made the old values obsolete.
+
+**Moves.** Key-space records also wait while a slot's old values are copied to the history (``space.moves``).
+Each batch then holds the log records and some of those copies.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Sequence
 from math import inf
 from typing import Protocol
 
@@ -25,6 +29,7 @@ from journal.paxos.effects import SendEntries
 from journal.paxos.messages import Envelope
 from journal.paxos.timeouts import DiskTimes
 from journal.ports import Driver
+from journal.space import moves
 from journal.space.versions import without_history
 from journal.storage import Write
 from journal.types import Slot
@@ -32,6 +37,10 @@ from journal.util.lazy import dataclass
 
 SPACE_RECORDS_ALONE = 64
 """With this many key-space records queued, they are written without waiting for the next log write."""
+QUEUED_BYTES_MAX = 128 * 1024 * 1024
+"""The memory for key-space records that wait for a slow disk or for moves. Above it the fold waits too."""
+RECORD_BYTES = 128
+"""Python's overhead for each of those records."""
 
 
 class Host(Protocol):
@@ -66,7 +75,11 @@ class Writer:
         """Total size of the log entries and superseded values submitted for writing since startup."""
         self.space_writes: list[Write] = []
         self.held_bytes = 0
-        """Size of the superseded values (history) among the queued key-space records, ``space_writes``."""
+        """Size of the superseded values (history) among the queued key-space records and moves."""
+        self._moves: deque[moves.Move] = deque()
+        self._moves_bytes = 0
+        self._bytes_behind_moves = 0
+        """Size of the key-space records that were queued while there were moves."""
         self.is_holding_back = False
         self.moved_bytes = 0
         """Total size of the superseded values (history) submitted for writing since startup."""
@@ -104,6 +117,13 @@ class Writer:
     def disk_times(self) -> DiskTimes:
         return DiskTimes(self.under_way_s, self.last_sync_s, self._last_sync_ended_at)
 
+    @property
+    def is_behind(self) -> bool:
+        """True if the queued key-space records take so much memory that no further slot may be folded. Never
+        on a full disk, which must fold the compaction that makes room."""
+        size = max(self.held_bytes - self._moves_bytes, self._bytes_behind_moves)
+        return size + RECORD_BYTES * len(self.space_writes) > QUEUED_BYTES_MAX and not self.is_holding_back
+
     # -- queueing ---------------------------------------------------------------------
 
     def log(self, writes: Iterable[Write]) -> None:
@@ -113,11 +133,20 @@ class Writer:
             self.log_bytes += len(write[1] or b"")
             self._is_ready = True
 
-    def space(self, writes: Iterable[Write], now: float) -> None:
+    def space(self, writes: Collection[Write], now: float) -> None:
         """Queue the fold's writes to the key space, in slot order. They need no fsync of their own."""
         if not self.space_writes:
             self._space_writes_since = now
         self.space_writes.extend(writes)
+        if self._moves:
+            self._bytes_behind_moves += sum([len(key) + len(value or b"") for key, value in writes])
+
+    def move(self, versions: Collection[moves.Move]) -> None:
+        """Have superseded ``versions`` copied to the history before any queued key-space record is stored."""
+        size = sum([move.size for move in versions])
+        self._moves.extend(versions)
+        self._moves_bytes += size
+        self.add_old_versions(size)
 
     def add_old_versions(self, older_bytes: int) -> None:
         """Count ``older_bytes`` of superseded values just queued. If they do not fit, they stay in memory."""
@@ -132,9 +161,14 @@ class Writer:
             self.flush()
 
     def compacted(self, revision: int) -> None:
-        """Drop the superseded values that wait in memory for disk space and are compacted at ``revision``."""
+        """Drop the superseded values that wait for disk space, and are compacted at ``revision``."""
         if self.is_holding_back:
+            while self._moves and self._moves[0].end <= revision:
+                move = self._moves.popleft()
+                self._moves_bytes -= move.size
+                self.space_writes.append(move.write(move.head))
             self.space_writes, left = without_history(self.space_writes, revision)
+            left += self._moves_bytes
             self._needless_bytes += self.held_bytes - left
             self.held_bytes = left
             self.set_space_left(self._room_bytes)
@@ -179,7 +213,8 @@ class Writer:
 
     def begin_write(self) -> None:
         """Start writing the queued records, unless a write is in progress."""
-        if len(self.space_writes) >= SPACE_RECORDS_ALONE and not self.is_holding_back:
+        is_due = len(self.space_writes) >= SPACE_RECORDS_ALONE or self._moves
+        if (is_due and not self.is_holding_back) or self._when_written:
             self._flush_wanted = self._is_ready = True
         if not self._is_ready or self.is_writing:
             return
@@ -205,27 +240,39 @@ class Writer:
         batch = _Batch(None, sync, self.flushed, self._after_write, self.learners, self._when_written)
         self._after_write, self.learners, self._when_written = [], [], []
         if batch.sync or self._flush_wanted:
-            if self.is_holding_back and not batch.written:
-                batch.writes, self.log_writes = self.log_writes, []
-            else:
-                batch.writes = self.log_writes + self.space_writes
-                batch.folded = self._host.folded()
-                self.log_writes, self.space_writes = [], []
-                if self.held_bytes or self._needless_bytes:
-                    self._count_moved()
+            batch.writes, self.log_writes = self.log_writes, []
+            if batch.written or not self.is_holding_back:
+                self._add_key_space(batch, batch.writes)
             self.logged_bytes += self.log_bytes
             self.log_bytes = 0
             self._flush_wanted = self._sync_wanted = False
             self.batches += 1
         return batch
 
-    def _count_moved(self) -> None:
-        self.moved_bytes += self.held_bytes
-        self.logged_bytes += self.held_bytes
-        self.replaced_bytes += self.held_bytes + self._needless_bytes
-        self._room_bytes = max(0, self._room_bytes - self.held_bytes)
-        self.held_bytes = self._needless_bytes = 0
-        self.is_holding_back = False
+    def _add_key_space(self, batch: _Batch, writes: list[Write]) -> None:
+        """Add the next moves to the ``writes`` of ``batch``, and after the last, the key-space records."""
+        if self._moves:
+            copies, size = moves.next_batch(self._moves, self.storage)
+            writes += copies
+            self._moves_bytes -= size
+            self._count_moved(size)
+        if self._moves:
+            self._when_written, batch.written = batch.written, []
+            return
+        writes += self.space_writes
+        batch.folded = self._host.folded()
+        self.space_writes, self._bytes_behind_moves, self.is_holding_back = [], 0, False
+        if self.held_bytes or self._needless_bytes:
+            self._count_moved(self.held_bytes)
+            self.replaced_bytes += self._needless_bytes
+            self._needless_bytes = 0
+
+    def _count_moved(self, size: int) -> None:
+        self.moved_bytes += size
+        self.logged_bytes += size
+        self.replaced_bytes += size
+        self._room_bytes = max(0, self._room_bytes - size)
+        self.held_bytes -= size
 
     def _written(self, batch: _Batch) -> None:
         self.is_writing = False

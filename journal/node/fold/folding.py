@@ -7,7 +7,7 @@ loop iterations. Meanwhile clients see the previous slot's state, and the node k
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from journal.entries import KIND_COMPACTION, KIND_OFFERS, UNREADABLE, kind_of, unpack_offers
 from journal.errors import EntryUnreadable
@@ -18,7 +18,7 @@ from journal.node.disk.writer import Writer
 from journal.node.fold.backlog import Backlog
 from journal.node.fold.tails import TailHub
 from journal.node.requests.commands import CommandQueue
-from journal.offer_parts import KIND, LEASE_ID, MUTATIONS, OFFERS
+from journal.offer_parts import EXPECT, KIND, LEASE_ID, MUTATIONS, OFFERS, READS
 from journal.offers import LEASE_REVOKE
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
@@ -32,6 +32,8 @@ STEPS_DIVISOR: Final = 4
 every time, and other work must still make progress between iterations, even on a busy machine."""
 LONG_S: Final = 0.1
 """Once one slot has been folding this long, keep-alives do not wait for it, and reads do not time out."""
+WIDE_KEYS: Final = 16
+"""An offer that names more keys is folded in steps, because their values may be large."""
 
 
 class Folding:
@@ -75,6 +77,11 @@ class Folding:
         return self._steps is not None
 
     @property
+    def waits_for_disk(self) -> bool:
+        """True if no further slot is begun until the writer has stored earlier results."""
+        return self._steps is None and self._writer.is_behind
+
+    @property
     def bytes(self) -> int:
         """Size of the entries that are not yet folded, or whose results are not yet in storage."""
         return self._backlog.bytes
@@ -115,7 +122,7 @@ class Folding:
         """Fold up to ``work_max`` of queued entries; return the offer count. Raises ``EntryUnreadable``."""
         offers = work = 0
         counters, clock = self._counters, self._clock
-        while self._waiting and work < self.work_max:
+        while self._waiting and work < self.work_max and not self.waits_for_disk:
             entry = self._waiting[0]
             started = clock.now()
             try:
@@ -124,7 +131,7 @@ class Folding:
                         entry.value
                     )
                     batches, is_cost_unknown = decoded or (None, kind_of(entry.value) == KIND_OFFERS)
-                    if is_cost_unknown:
+                    if is_cost_unknown or (batches and _is_one_wide_offer(batches)):
                         self._steps = self._space.fold_in_steps(entry.slot, entry.value, batches)
                     else:
                         folded = self._space.fold(entry.slot, entry.value, batches)
@@ -150,6 +157,8 @@ class Folding:
             if proposed_at is not None:
                 counters.commit_s.observe(ended - proposed_at)
             self._writer.space(folded.writes, now)
+            if folded.moves:
+                self._writer.move(folded.moves)
             if folded.older_bytes:
                 self._writer.add_old_versions(folded.older_bytes)
             elif folded.kind == KIND_COMPACTION:
@@ -168,6 +177,15 @@ class Folding:
                 if accepted != count:
                     counters.verdicts(folded.verdicts)
         return offers
+
+
+def _is_one_wide_offer(batches: Sequence[Any]) -> bool:
+    """Return whether an entry's only offer names many keys. If their values are large, the leader has given
+    the offer an entry of its own."""
+    if len(batches) > 1 or len(batches[0][OFFERS]) != 1:
+        return False
+    [offer] = batches[0][OFFERS]
+    return len(offer[READS]) + len(offer[EXPECT]) + len(offer[MUTATIONS]) > WIDE_KEYS
 
 
 def _revoked_by(entry: bytes) -> set[int] | None:

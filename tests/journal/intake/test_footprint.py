@@ -257,3 +257,83 @@ async def test_tail_reads_of_computed_values_respect_the_size_limit(autojump_clo
             await submit(leader, Offer((Adjust(b"big", {"n": 1}),)))
         assert len(leader.tails.read(Revision(100), 250 * KB).commits) == 3
         assert sum(len(each.outcome) for each in leader.tails._recent) < recent_bytes + 250 * KB
+
+
+def limit(name):
+    return Rejected(Reason.LIMIT, "mutations", field=name)
+
+
+@pytest.mark.parametrize("kind", ["reads", "expect"])
+def test_values_that_conditions_name_count_towards_the_limit(kind):
+    leader = Leader()
+    leader.fill(30)
+
+    def naming(count):
+        keys = [b"k/%03d" % number for number in range(count)]
+        if kind == "reads":
+            return Offer((Put(b"out", b""),), reads=tuple(keys), at=Revision(30))
+        return Offer((Put(b"out", b""),), expect=tuple(zip(keys, range(1, 31), strict=False)))
+
+    leader.limits = leader.admission._limits = replace(SMALL, entry_work_max=500)
+    assert leader.decide(naming(19), naming(21)) == [31, REPLACED]
+
+
+def test_batch_of_small_offers_that_read_large_values_is_split():
+    leader = Leader(replace(SMALL, entry_work_max=500))
+    leader.fill(40)
+    reads = [Offer((Put(b"out", b""),), reads=(b"k/%03d" % number,), at=Revision(40)) for number in range(40)]
+    slots = len(leader.outcomes)
+    assert leader.decide(*reads) == list(range(41, 81))
+    assert len(leader.outcomes) - slots >= 4
+
+
+def test_one_offer_deletes_a_limited_number_of_keys_by_ranges():
+    leader = Leader(replace(SMALL, offer_deleted_keys_max=10))
+    leader.decide(Offer(tuple(Put(b"%c%d" % (name, number), b"") for name in b"abc" for number in range(5))))
+    ranges = [DeleteRange(bytes([name]), bytes([name + 1])) for name in b"abc"]
+    assert leader.decide(Offer(tuple(ranges)), Offer(tuple(ranges[:2]))) == [
+        limit("offer_deleted_keys_max"),
+        2,
+    ]
+
+
+def test_only_the_first_lease_that_an_offer_revokes_is_exempt():
+    leader = Leader()
+    for lease in (1, 2):
+        leader.decide(Offer((LeaseGrant(lease, 1000),)))
+        for number in range(25):
+            leader.decide(Offer((large(b"%d/%d" % (lease, number), lease=lease),)))
+    both, first, second = (Offer(tuple(map(LeaseRevoke, leases))) for leases in ((1, 2), (1,), (2,)))
+    slots = len(leader.outcomes)
+    assert leader.decide(both) == [REPLACED]
+    leader.limits = leader.admission._limits = replace(SMALL, entry_work_max=500)
+    assert leader.decide(first, second) == [53, 54]
+    assert len(leader.outcomes) - slots == 3, "large leases end in entries of their own"
+
+
+def test_lease_over_its_size_limit_can_shrink_but_not_grow():
+    leader = Leader(replace(SMALL, lease_bytes_max=450 * KB))
+    leader.decide(Offer((LeaseGrant(1, 1000), LeaseGrant(2, 1000))))
+    leader.fill(5, lease=1)
+    refused = [large(b"new", lease=1), large(b"k/000", 101 * KB, lease=1), SetAdd(b"k/000", "s", (7,))]
+    for mutation in refused:
+        assert leader.decide(Offer((mutation,))) == [limit("lease_bytes_max")]
+    allowed = [
+        Put(b"small", b"v", 1),
+        large(b"new", lease=2),
+        large(b"k/000", lease=1),
+        SetRemove(b"k/000", "s", (-1,)),
+        Delete(b"k/001"),
+        large(b"k/001", lease=1),
+    ]
+    for mutation in allowed:
+        assert type(leader.decide(Offer((mutation,)))[0]) is int, mutation
+
+
+def test_only_short_keys_are_bound_once_leased_keys_take_too_much_memory():
+    leader = Leader(replace(SMALL, leased_key_bytes_max=5_000))
+    leader.decide(Offer((LeaseGrant(1, 1000),)))
+    names = [b"a" * 4000, b"b" * 4000, b"c" * 257, b"d" * 256, b"a" * 4000]
+    verdicts = [leader.decide(Offer((Put(name, b"", 1),)))[0] for name in names]
+    assert verdicts == [2, 3, limit("leased_key_bytes_max"), 4, 5]
+    assert leader.decide(Offer((Put(b"c" * 4000, b""),))) == [6]

@@ -959,7 +959,7 @@ def old_cache_generation_hides_a_newer_record(patch: pytest.MonkeyPatch) -> None
         record = original(self, key)
         if old is not None:
             self._old[key] = old
-            self._old_bytes += len(old[PAYLOAD])
+            self._old_bytes += len(key) + len(old[PAYLOAD])
         return record
 
 

@@ -254,7 +254,7 @@ class Play:
     def fold_same(self, value: bytes) -> list[list[Verdict]]:
         quiet, rough = self.quiet.fold(value), self.rough.fold(value)
         assert quiet.chain == rough.chain
-        decided = [replace(folded, writes=[], older_bytes=0) for folded in (quiet, rough)]
+        decided = [replace(folded, writes=[], older_bytes=0, moves=()) for folded in (quiet, rough)]
         assert decided[0] == decided[1], "the nodes decided differently"
         written = without_versions(quiet.writes), without_versions(rough.writes)
         assert written[0] == written[1], "the nodes' writes differ, apart from key versions"
@@ -493,6 +493,10 @@ def take_small_steps(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("journal.space.attempt.KEYS_PER_STEP", 1)
     patch.setattr("journal.space.versions.CACHED_PER_SLOT_MAX", 3)
     patch.setattr("journal.space.recent.LOOKUPS_PER_STEP", 1)
+    patch.setattr("journal.space.versions.READ_BYTES_MAX", 100)
+    patch.setattr("journal.space.versions.LARGE_BYTES", 1)
+    for name in ("KEPT_BYTES_MAX", "VALUE_BYTES_MIN", "BATCH_BYTES"):
+        patch.setattr(f"journal.space.moves.{name}", 1)
 
 
 # -- directed stories -------------------------------------------------------------

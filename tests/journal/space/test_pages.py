@@ -175,7 +175,7 @@ def test_scan_omits_a_key_that_an_unflushed_slot_left_absent() -> None:
     changed = {b"a": old, b"b": ABSENT, b"c": old}
     versions.young.update(changed)
     run_to_completion(
-        versions.commit(SlotChanges(Slot(1), 1, changed, [], b""), [], floor=0, entry_bytes=100)
+        versions.commit(SlotChanges(Slot(1), 1, changed, [], b"", {}), [], floor=0, entry_bytes=100)
     )
     found, following = read_page(versions, b"", b"", 1, 10, 1000)
     assert ([key for key, _record in found], following) == ([b"a", b"c"], None)

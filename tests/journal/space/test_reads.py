@@ -16,7 +16,7 @@ from journal.space.versions import Versions
 from journal.space.work import run_to_completion
 from journal.types import Revision, Slot
 from journal.versions import Record
-from tests.journal.space.world import World
+from tests.journal.space.world import World, offer_to_raw
 from tests.support.examples import examples
 
 ALL = 1000, 1 << 20
@@ -179,7 +179,9 @@ def test_record_cache_stays_within_its_count_and_byte_limits() -> None:
 
 
 def payload_bytes(versions: Versions) -> int:
-    return sum(len(record[4]) for part in (versions.young, versions._old) for record in part.values())
+    return sum(
+        len(key + record[4]) for part in (versions.young, versions._old) for key, record in part.items()
+    )
 
 
 def test_cache_accounting_stays_exact_under_repeated_overwrites() -> None:
@@ -300,3 +302,32 @@ def test_index_of_recent_changes_evicts_its_oldest_slots_at_the_byte_limit(
     )
     assert recent.floor == 101
     assert run_to_completion(recent.changed_after(101, b"", b"", lambda _key: 0)) is None
+
+
+def test_cache_counts_the_keys_that_were_not_found() -> None:
+    world = World(cache_bytes_max=100_000)
+    for number in range(200):
+        assert world.space.get(b"%4000d" % number) is None
+    assert payload_bytes(world.space.versions) <= 104_000
+
+
+def test_reading_large_values_in_one_step_stays_near_the_limit_of_the_cache() -> None:
+    world = World(cache_bytes_max=100_000)
+    keys = tuple(b"k%03d" % number for number in range(200))
+    for key in keys:
+        world.offer(put(key, bytes(10_000)))
+    world.flush()
+    space = world._load()
+    assert space.doomed(offer_to_raw(0, Offer((), reads=keys, at=space.revision))) is None
+    assert payload_bytes(space.versions) < 220_000
+    assert space.versions._young_bytes + space.versions._old_bytes == payload_bytes(space.versions)
+
+
+def test_rows_of_large_values_come_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.space.versions.READ_BYTES_MAX", 25_000)
+    world = World()
+    for number in range(5):
+        world.offer(put(b"k%d" % number, bytes(10_000)))
+    world.flush()
+    rows, following = world.space.versions.rows(b"", b"", 100, since=0)
+    assert [key for key, _record in rows] == [b"k0", b"k1", b"k2"] and following == b"k2\0"

@@ -1,5 +1,6 @@
 """A test harness that drives a key space as a node does: folds, delayed writes, crashes, compaction."""
 
+from collections import deque
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -9,7 +10,7 @@ from journal.limits import Limits
 from journal.offers import Offer, Verdict, offer_to_raw, pack_batch, pack_offer
 from journal.paxos.effects import Effects
 from journal.paxos.messages import AcceptedValue
-from journal.space import Folded, Space
+from journal.space import Folded, Space, moves
 from journal.space.spans import is_sentinel
 from journal.storage import Write
 from journal.storage.log import LogStore
@@ -52,6 +53,7 @@ class World:
     storage: MemoryStorage = field(default_factory=MemoryStorage)
     entries: list[bytes] = field(default_factory=list)
     pending: list[tuple[Slot, list[Write]]] = field(default_factory=list)
+    moving: deque[moves.Move] = field(default_factory=deque)
     chains: list[bytes] = field(default_factory=lambda: [bytes(32)])
 
     def __post_init__(self) -> None:
@@ -79,6 +81,7 @@ class World:
         accepted = Effects(accepted=[AcceptedValue(folded.slot, Ballot(1, NodeId(1)), value)])
         logged = LogStore(self.storage, LIMITS).writes_for(accepted)
         self.pending.append((folded.slot, [*logged, *folded.writes]))
+        self.moving.extend(folded.moves)
         return folded
 
     def _fold_in_steps(self, slot: Slot, value: bytes) -> Folded:
@@ -128,9 +131,14 @@ class World:
         taken = self.pending[:count]
         self.pending = self.pending[len(taken) :]
         if taken:
+            while self.moving:
+                self._move_batch()
             self.storage.write_now([write for _slot, writes in taken for write in writes], sync=True)
             if report:
                 self.space.flushed(taken[-1][0])
+
+    def _move_batch(self) -> None:
+        self.storage.write_now(moves.next_batch(self.moving, self.storage)[0], sync=True)
 
     def compact_step(self, records_max: int) -> None:
         writes = self.space.compact_step(records_max)
@@ -155,7 +163,9 @@ class World:
 
     def crash(self) -> None:
         """Drop the unflushed writes, reload, and fold the lost entries again; the chain hashes must match."""
-        self.pending = []
+        if self.moving:
+            self._move_batch()
+        self.pending, self.moving = [], deque()
         self.storage = self.storage.crashed()
         self.space = self._load()
         assert self.space.chain == self.chains[self.space.applied], f"loaded at slot {self.space.applied}"
