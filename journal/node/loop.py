@@ -438,7 +438,8 @@ class NodeLoop:
             self._floor_keeper.advance_if_needed()
         if self._folding:
             self._defers_fold_until = -inf
-            self.wake()
+            if not self._folding.waits_for_disk:  # the end of a write wakes the loop
+                self.wake()
         else:
             self._defers_fold_until = min(now + self.config.tick_interval_s, self._busy_until)
 

@@ -30,7 +30,7 @@ from journal.snapshots.records import FAMILIES, walk
 from journal.snapshots.records import history as whole_history
 from journal.space import Space
 from journal.space.older import unpack_page
-from journal.space.record import BOUND_TO, MODIFIED, ORDINAL, VERSION, Stored, decode, parse
+from journal.space.record import BOUND_TO, MODIFIED, ORDINAL, PAYLOAD, VERSION, Stored, decode, parse
 from journal.space.slots import CHAIN_START
 from journal.space.spans import StoredIndex
 from journal.space.unstored import present, settled_state
@@ -372,10 +372,15 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         if record[BOUND_TO]:
             bound[key[1:]] = record[BOUND_TO]
     history: dict[tuple[bytes, int], int] = {}
-    # Later versions are copies for a slot that is not stored yet (``space.moves``).
-    for key, raw in storage.iterate(records.HISTORY, number_key(records.HISTORY, state.revision + 1)):
+    for key, raw in storage.iterate(records.HISTORY, family_end(records.HISTORY)):
         record = _decoded(report, key, raw)
         end = int(number_of(key[:9]))
+        if (
+            end > state.revision
+            and record
+            and record[PAYLOAD] == _payload(storage, records.CURRENT + key[9:])
+        ):
+            continue  # a copy for a slot that is not stored yet (``space.moves``)
         if record is not None:
             _note_predecessor(referenced, key[9:], record, state)
             history[key[9:], end] = record[ORDINAL]
