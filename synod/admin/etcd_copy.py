@@ -4,16 +4,19 @@ The source is read at one revision, beside the destination, and only the differe
 can be repeated or interrupted, and holds just the leased keys in memory. Its writes are announced first
 (``Unfinished``), so that the next copy can tell them from those of a client.
 
+A key that must be created anew is deleted first. A client may delete it at that very moment, and the two look
+alike afterwards. So that deletion is conditional, and is never taken for the copy's own without a reply.
+
 Leased keys come last, in the order of their creation, because that order decides who holds a lock. Their
 leases are renewed until the copy is verified (``etcd_leases``).
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import cache
 from hashlib import sha256
-from itertools import groupby
+from itertools import filterfalse, groupby
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -64,6 +67,11 @@ class Unfinished(NamedTuple):
     """The ``_sum`` at ``revision`` of the keys whose leases are kept alive, once the copy writes those."""
 
 
+class _Version(NamedTuple):
+    mod_revision: int
+    lease: int
+
+
 class Copied(NamedTuple):
     revision: int
     """The source's revision that was copied."""
@@ -84,12 +92,14 @@ class _Contents:
     unleased_keys: int = 0
     digest: bytes = b""
     leased: list[pb.KeyValue] = field(default_factory=list)
+    leased_keys: set[bytes] = field(default_factory=set)
 
     def adding(self, records: Iterable[pb.KeyValue]) -> Iterator[pb.KeyValue]:
         """Add ``records``, and yield those without a lease."""
         for record in records:
             if record.lease:
                 self.leased.append(_detached(record))
+                self.leased_keys.add(record.key)
             else:
                 self.unleased_keys += 1
                 self.digest = sha256(msgpack.packb([self.digest, record.key, record.value])).digest()
@@ -112,7 +122,7 @@ def header_of(server: EtcdClient, prefix: bytes) -> pb.ResponseHeader:
 def is_unchanged(server: EtcdClient, prefix: bytes, earlier: State) -> bool:
     """Return whether no client has written under ``prefix`` since the state was ``earlier``."""
     unleased_keys = 0
-    for record in server.records(*bounds(prefix), header_of(server, prefix).revision, keys_only=True):
+    for record in server.records(*bounds(prefix), header_of(server, prefix).revision):
         if record.mod_revision > earlier.revision:
             return False
         unleased_keys += not record.lease
@@ -190,10 +200,10 @@ def _released(server: EtcdClient, prefix: bytes, revision: int) -> list[bytes]:
 
 
 def _gone(server: EtcdClient, prefix: bytes, revision: int) -> Iterator[pb.KeyValue]:
-    """Yield the records of ``revision``, without values, whose keys no longer exist."""
-    present = server.records(*bounds(prefix), header_of(server, prefix).revision, keys_only=True)
+    """Yield the records of ``revision`` whose keys no longer exist."""
+    present = server.records(*bounds(prefix), header_of(server, prefix).revision)
     new = next(present, None)
-    for old in server.records(*bounds(prefix), revision, keys_only=True):
+    for old in server.records(*bounds(prefix), revision):
         while new is not None and new.key < old.key:
             new = next(present, None)
         if new is None or new.key != old.key:
@@ -216,26 +226,21 @@ def missing_keys(
     start, end = bounds(prefix)
 
     def leased(server: EtcdClient) -> list[tuple[bytes, int, int]]:
-        records = server.records(start, end, header_of(server, prefix).revision, keys_only=True)
+        records = server.records(start, end, header_of(server, prefix).revision)
         return [(record.key, record.lease, record.mod_revision) for record in records if record.lease]
 
     present = {key for key, _lease, _mod in leased(destination)}
     return {lease: key for key, lease, mod in leased(source) if mod <= copied_revision and key not in present}
 
 
-def differences(
-    wanted: Iterator[pb.KeyValue], present: Iterator[pb.KeyValue], replaced: dict[bytes, int] | None = None
-) -> Iterator[pb.RequestOp]:
-    """Yield the operations that turn ``present`` into ``wanted``, which has no leases. Both are sorted.
-    ``replaced`` gets the ``mod_revision`` of each key that is to be overwritten."""
+def differences(wanted: Iterator[pb.KeyValue], present: Iterator[pb.KeyValue]) -> Iterator[pb.RequestOp]:
+    """Yield the operations that turn ``present`` into ``wanted``, which has no leases. Both are sorted."""
     old = next(present, None)
     for new in wanted:
         while old is not None and old.key < new.key:
             yield _delete(old.key)
             old = next(present, None)
         if old is None or (old.key, old.value, old.lease) != (new.key, new.value, 0):
-            if replaced is not None and old is not None and old.key == new.key:
-                replaced[old.key] = old.mod_revision
             yield _put(new)
         if old is not None and old.key == new.key:
             old = next(present, None)
@@ -283,7 +288,7 @@ def copy(
     and ``tell`` gets the progress. Raises ``CopyFailed`` or ``EtcdFailed``."""
     start, end = bounds(prefix)
     revision, wanted = header_of(source, prefix).revision, _Contents()
-    writer = _Writer(destination, prefix, began, leases, announce, tell)
+    writer = _Writer(destination, prefix, began, leases, announce, tell, wanted.leased_keys)
     announce(Unfinished(began))
     with leases.keeping():
         writer.write_unleased(wanted.adding(source.records(start, end, revision)))
@@ -320,23 +325,35 @@ class _Writer:
     leases: LeaseKeeper
     announce: Callable[[Unfinished], None]
     tell: Callable[[str], None]
+    leased_keys: Container[bytes]
+    """The source's, as far as it has been read. If the copy deletes one of these, it creates it again."""
     written: int = 0
     deleted: int = 0
     done: bytes = b""
-    replaced: dict[bytes, int] = field(default_factory=dict)
-    """The ``mod_revision`` of the keys that may be overwritten."""
+    replaced: dict[bytes, _Version] = field(default_factory=dict)
+    """The destination's keys that may be overwritten, or deleted and created again."""
 
     def write_unleased(self, wanted: Iterator[pb.KeyValue]) -> None:
-        kept = self.leases.kept()
+        last_read = pb.KeyValue()
 
         def present() -> Iterator[pb.KeyValue]:
+            nonlocal last_read
             for record in self._records(self.began):
-                if not record.lease:
+                if record.lease:  # the source may have it without a lease
+                    self.replaced[record.key] = _Version(record.mod_revision, record.lease)
+                else:
+                    last_read = record
                     yield record
-                elif record.lease in kept:  # the source may have it without a lease
-                    self.replaced[record.key] = record.mod_revision
 
-        for group in _groups(_batches(differences(wanted, present(), self.replaced))):
+        def operations() -> Iterator[pb.RequestOp]:
+            for operation in differences(wanted, present()):
+                if _key_of(operation) == last_read.key and (
+                    _is_put(operation) or self._is_recreated(operation)
+                ):
+                    self.replaced[last_read.key] = _Version(last_read.mod_revision, 0)
+                yield operation
+
+        for group in _groups(_batches(operations()), self._is_recreated):
             self.done = _chain(self.done, self._write(group, Stage.UNLEASED_KEYS, None))
 
     def write_leased(self, wanted: Sequence[pb.KeyValue], ttls: Mapping[int, int]) -> None:
@@ -355,8 +372,11 @@ class _Writer:
         self.leases.grant(absent)
 
         moved = {record.key for record in _out_of_line(wanted, held)}
-        self.replaced = {new.key: held[new.key].mod_revision for new in wanted if new.key not in moved}
-        for group in _groups(leased_differences(wanted, held)):
+        self.leased_keys = {new.key for new in wanted}
+        self.replaced = {
+            key: _Version(old.mod_revision, old.lease) for key, old in held.items() if key in self.leased_keys
+        }
+        for group in _groups(leased_differences(wanted, held), self._is_recreated):
             for operation in self._write(group, Stage.LEASED_KEYS, total):
                 key, new = _key_of(operation), _sum([operation] if _is_put(operation) else [])
                 total, in_place[key] = (total - in_place.get(key, 0) + new) % _SUM_MODULUS, new
@@ -368,7 +388,8 @@ class _Writer:
     def _write(self, group: list[list[pb.RequestOp]], stage: Stage, leased: int | None) -> list[pb.RequestOp]:
         """Announce and write ``group``; return its operations."""
         operations = [operation for batch in group for operation in batch]
-        digests = [*map(_digest, sorted(operations, key=_is_put, reverse=True))]
+        announced = filterfalse(self._is_recreated, operations)
+        digests = [*map(_digest, sorted(announced, key=_is_put, reverse=True))]
         puts, now = sum(map(_is_put, operations)), header_of(self.destination, self.prefix).revision
         self.leases.check(may_expire=stage == Stage.UNLEASED_KEYS)
         self.announce(Unfinished(now, digests, self.began, self.done, stage, puts, leased))
@@ -376,7 +397,7 @@ class _Writer:
         parts = ([each for each in batch if _is_put(each) == put] for batch in group for put in (False, True))
         for batch in filter(None, parts):
             try:
-                _write(self.destination, batch, [self._untouched(_key_of(operation)) for operation in batch])
+                self._write_batch(batch)
             except CopyDiffers:
                 self.leases.check()  # an expiry is no client's doing
                 raise
@@ -384,11 +405,49 @@ class _Writer:
         self.tell(f"{self.written:,} keys written")
         return operations
 
+    def _is_recreated(self, operation: pb.RequestOp) -> bool:
+        """Return whether ``operation`` deletes a key that the copy then creates again."""
+        return not _is_put(operation) and _key_of(operation) in self.leased_keys
+
+    def _write_batch(self, batch: list[pb.RequestOp]) -> None:
+        """Write ``batch`` unless a client has touched one of its keys. If it is refused, write its operations
+        one by one, to name the key at fault."""
+        destination, keys = self.destination, [*map(_key_of, batch)]
+        try:
+            while not destination.write(batch, [*map(self._untouched, keys)]):
+                if not any(map(self._is_recreated, batch)) and _is_applied(destination, batch):
+                    break
+                if not self._forget_expired(keys):
+                    raise CopyDiffers(destination)
+        except EtcdFailed as error:
+            if not error.is_invalid:
+                raise
+            if len(batch) == 1:
+                why = f"{destination.name} refuses the key {keys[0][:200]!r}: {error.reason}"
+                raise CopyFailed(why) from None
+            for operation in batch:
+                self._write_batch([operation])
+        for key in keys:
+            self.replaced.pop(key, None)
+
     def _untouched(self, key: bytes) -> pb.Compare:
-        """Return the condition that no client has put ``key``, or deleted what the copy would overwrite."""
-        if old := self.replaced.pop(key, 0):
-            return pb.Compare(key=key, target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=old)
-        return pb.Compare(key=key, target=pb.Compare.MOD, result=pb.Compare.LESS, mod_revision=self.began + 1)
+        """Return the condition that no client has put ``key``, or deleted what the copy would replace."""
+        if old := self.replaced.get(key):
+            return pb.Compare(key=key, target="MOD", result="EQUAL", mod_revision=old.mod_revision)
+        return pb.Compare(key=key, target="MOD", result="LESS", mod_revision=self.began + 1)
+
+    def _forget_expired(self, keys: Iterable[bytes]) -> bool:
+        """Stop expecting those of ``keys`` that went with a lease which had ended at the source, and so was
+        left to expire. Return whether there were any."""
+        kept = self.leases.kept()
+        leases = {key: old.lease for key in keys if (old := self.replaced.get(key)) and old.lease}
+        ended = {
+            lease for lease in set(leases.values()) - kept if self.destination.time_to_live(lease).TTL <= 0
+        }
+        for key, lease in leases.items():
+            if lease in ended:
+                del self.replaced[key]
+        return bool(ended)
 
 
 def _put(record: pb.KeyValue) -> pb.RequestOp:
@@ -417,14 +476,16 @@ def _batches(operations: Iterable[pb.RequestOp]) -> Iterator[list[pb.RequestOp]]
         yield batch
 
 
-def _groups(batches: Iterable[list[pb.RequestOp]]) -> Iterator[list[list[pb.RequestOp]]]:
-    """Yield the batches of each announcement."""
+def _groups(
+    batches: Iterable[list[pb.RequestOp]], is_last: Callable[[pb.RequestOp], bool]
+) -> Iterator[list[list[pb.RequestOp]]]:
+    """Yield the batches of each announcement. One with an operation that ``is_last`` ends its group."""
     group: list[list[pb.RequestOp]] = []
     count = size = 0
     for batch in batches:
         group.append(batch)
         count, size = count + len(batch), size + sum(operation.ByteSize() for operation in batch)
-        if count >= ANNOUNCED_OPERATIONS or size >= ANNOUNCED_BYTES:
+        if count >= ANNOUNCED_OPERATIONS or size >= ANNOUNCED_BYTES or any(map(is_last, batch)):
             yield group
             group, count, size = [], 0, 0
     if group:
@@ -455,22 +516,6 @@ def _is_put(operation: pb.RequestOp) -> bool:
 
 def _key_of(operation: pb.RequestOp) -> bytes:
     return operation.request_put.key or operation.request_delete_range.key
-
-
-def _write(destination: EtcdClient, batch: list[pb.RequestOp], untouched: list[pb.Compare]) -> None:
-    """Write ``batch`` if the condition for each of its operations holds. If it is refused, write them one by
-    one, to name the key at fault."""
-    try:
-        if not destination.write(batch, untouched) and not _is_applied(destination, batch):
-            raise CopyDiffers(destination)
-    except EtcdFailed as error:
-        if not error.is_invalid:
-            raise
-        if len(batch) == 1:
-            key = _key_of(batch[0])
-            raise CopyFailed(f"{destination.name} refuses the key {key[:200]!r}: {error.reason}") from None
-        for operation, condition in zip(batch, untouched, strict=True):
-            _write(destination, [operation], [condition])
 
 
 def _is_applied(destination: EtcdClient, batch: list[pb.RequestOp]) -> bool:

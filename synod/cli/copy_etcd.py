@@ -26,6 +26,8 @@ DISTURBED = b"0 -1"
 """The ``State`` of a destination that a client wrote to during a copy. Not even an empty range matches it."""
 PASSWORD_VARIABLE = "ETCDCTL_PASSWORD"
 PREFIX_BYTES_MAX = 1_024
+VERSIONS = ("3.4", "3.5", "3.6", "3.7")
+"""The releases of etcd whose replies the checks understand. They do differ (``EtcdClient.records``)."""
 
 
 @click.command(
@@ -73,6 +75,7 @@ def copy_etcd(
     ):
         source, destination = (synod, etcd) if back else (etcd, synod)
         try:
+            _check_version(etcd)
             copied = _copy(target, source, destination, key_bytes(prefix), replace=replace)
         except EtcdFailed as error:
             if error.is_temporary:
@@ -91,6 +94,21 @@ def copy_etcd(
     )
     if not copied.is_current:
         warn(f"{source.name} has changed since. Before you switch, stop its clients and run this again.")
+
+
+def _check_version(etcd: EtcdClient) -> None:
+    try:
+        version = etcd.version()
+    except EtcdFailed as error:
+        if not error.is_denied:
+            raise
+        hint = "Some releases tell it only to a --user with the role root."
+        raise CommandFailed(f"etcd's version cannot be read: {error.reason}", hint=hint) from None
+    if ".".join(version.split(".")[:2]) not in VERSIONS:
+        raise CommandFailed(
+            f"etcd has version {version[:40]!r}, but a copy is only safe with {VERSIONS[0]} to {VERSIONS[-1]}",
+            hint="Nothing was copied.",
+        )
 
 
 def _copy(

@@ -33,6 +33,7 @@ class EtcdFailed(JournalError):
         super().__init__(f"{server}: {reason}")
         self.reason = reason
         self.is_temporary = code in _TEMPORARY
+        self.is_denied = code == grpc.StatusCode.PERMISSION_DENIED
         self.is_invalid = code in (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.RESOURCE_EXHAUSTED)
 
 
@@ -61,15 +62,15 @@ class EtcdClient:
     def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
         return self._unary("KV/Range", request, pb.RangeResponse.FromString)
 
-    def records(
-        self, start: bytes, end: bytes, revision: int, *, keys_only: bool = False
-    ) -> Iterator[pb.KeyValue]:
-        """Yield a range as of ``revision``, in key order."""
+    def version(self) -> str:
+        return self._unary("Maintenance/Status", pb.StatusRequest(), pb.StatusResponse.FromString).version
+
+    def records(self, start: bytes, end: bytes, revision: int) -> Iterator[pb.KeyValue]:
+        """Yield a range as of ``revision``, in key order. Always with values: without them, etcd 3.7 omits
+        the leases too."""
         limit = PAGE_KEYS_FIRST
         while True:
-            page = self.range(
-                pb.RangeRequest(key=start, range_end=end, revision=revision, limit=limit, keys_only=keys_only)
-            )
+            page = self.range(pb.RangeRequest(key=start, range_end=end, revision=revision, limit=limit))
             yield from page.kvs
             if not page.more:
                 return

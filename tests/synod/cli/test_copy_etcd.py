@@ -4,6 +4,7 @@ import random
 import subprocess
 import time
 from contextlib import closing, contextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import grpc
@@ -352,8 +353,9 @@ def test_write_long_before_the_interruption_is_not_overwritten(leased, monkeypat
     assert copy().code == (2 if write else 0) and contents(node) == (before if write else contents(etcd))
 
 
-@pytest.mark.parametrize("after_writes", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("after_writes", [1, 3, 4, 5])
 def test_copy_that_is_interrupted_among_the_leased_keys_goes_on(leased, monkeypatch, after_writes):
+    """The second write deletes ``lock`` to create it again. After that one, a client may have done so."""
     copy, etcd, node = leased
     etcd(pb.DeleteRangeRequest(key=b"lock"))
     etcd.put(b"plain")
@@ -518,6 +520,97 @@ def test_key_deleted_before_the_copy_overwrites_it_does_not_come_back(leased, mo
         copy, monkeypatch, after_writes=0, meanwhile=lambda: node(pb.DeleteRangeRequest(key=b"b"))
     )
     assert code == 1 and b"b" not in node.items()
+
+
+def _move_to_the_end(etcd):
+    etcd(pb.DeleteRangeRequest(key=b"lock"))
+    etcd.put(b"first", lease=2)
+    etcd.put(b"lock", lease=1)
+    return b"lock"
+
+
+def _attach_to_a_lease(etcd):
+    etcd.put(b"plain", lease=2)
+    return b"plain"
+
+
+def _end_the_lease(etcd, new_lease=0):
+    etcd(pb.LeaseRevokeRequest(ID=1))
+    etcd.put(b"lock", b"new", lease=new_lease)
+    return b"lock"
+
+
+CHANGES = [_move_to_the_end, _attach_to_a_lease, _end_the_lease, partial(_end_the_lease, new_lease=2)]
+"""Changes at the source, each of which returns a key that the copy must then replace."""
+
+
+def before_write_of(monkeypatch, key, action):
+    """Call ``action`` just before the copy's first write of ``key``."""
+    write, actions = EtcdClient.write, [action]
+
+    def disturbed(self, operations, conditions):
+        if actions and key in map(etcd_copy._key_of, operations):
+            actions.pop()()
+        return write(self, operations, conditions)
+
+    monkeypatch.setattr(EtcdClient, "write", disturbed)
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+@pytest.mark.parametrize("change", CHANGES)
+def test_key_deleted_just_before_the_copy_replaces_it_does_not_come_back(
+    leased, monkeypatch, change, is_interrupted
+):
+    copy, etcd, node = leased
+    etcd.put(b"plain")
+    assert copy().code == 0
+    key = change(etcd)
+
+    def delete():
+        assert node(pb.DeleteRangeRequest(key=key)).deleted
+        if is_interrupted:
+            fail()
+
+    before_write_of(monkeypatch, key, delete)
+    assert [copy().code, copy().code] == [3 if is_interrupted else 1, 2]
+    assert key not in node.items()
+
+
+@pytest.mark.parametrize("new_lease", [0, 2])
+def test_key_that_expires_just_before_the_copy_replaces_it_is_copied(leased, monkeypatch, new_lease):
+    copy, etcd, node = leased
+    before_write_of(monkeypatch, _end_the_lease(etcd, new_lease), lambda: node(pb.LeaseRevokeRequest(ID=1)))
+    assert copy().code == 0 and contents(node) == contents(etcd)
+
+
+def test_no_read_relies_on_the_lease_of_a_key_without_its_value(leased, monkeypatch):
+    """etcd 3.7 omits it."""
+    copy, etcd, node = leased
+    read = EtcdClient.range
+
+    def like_3_7(self, request):
+        response = read(self, request)
+        for record in response.kvs if request.keys_only else ():
+            record.lease = 0
+        return response
+
+    monkeypatch.setattr(EtcdClient, "range", like_3_7)
+    assert copy("--json").json["is_current"] and copy("--back").code == 0
+    etcd(pb.DeleteRangeRequest(key=b"lock"))
+    assert copy("--back").code == 2 and not contents(etcd) and contents(node)
+
+
+@pytest.mark.parametrize(
+    ("version", "code"),
+    [("3.3.27", 1), ("3.4.0", 0), ("3.7.5", 0), ("3.8.0-alpha.0", 1), ("3.40.1", 1), ("4.5.0", 1), ("", 1)],
+)
+def test_unknown_version_of_etcd_is_refused(sides, monkeypatch, version, code):
+    copy, etcd, node = sides
+    etcd.put(b"a")
+    monkeypatch.setattr(EtcdClient, "version", lambda _self: version)
+    done = copy("--replace")
+    assert done.code == code and bool(contents(node)) == (not code)
+    assert not code or "3.4 to 3.7" in done.err
 
 
 @pytest.mark.parametrize(
