@@ -52,6 +52,11 @@ class QuotaExceeded(PermissionDenied):
         self.limit = limit
 
 
+class LeasesPaused(PermissionDenied):
+    """The cluster was just restored, and attaches no key to a lease while a client may still hold a lock of
+    the lost history. The request had no effect; try again later."""
+
+
 class VaultClosed(JournalError):
     """This node cannot encrypt or decrypt a secret: it has no encryption keys, or lacks the required one."""
 

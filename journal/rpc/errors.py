@@ -21,6 +21,7 @@ from journal.errors import (
     InvalidRequest,
     JournalError,
     LeaseNotFound,
+    LeasesPaused,
     NotLeader,
     OfferInvalid,
     Overloaded,
@@ -79,6 +80,16 @@ def _why(error: pb.Error) -> str:
     return error.message.removeprefix(f"{error.where}: ")
 
 
+_PAUSED = "restore"
+"""The ``where`` of ``LeasesPaused``."""
+
+
+def _denial(error: pb.Error) -> PermissionDenied:
+    if error.where == _PAUSED:
+        return LeasesPaused(error.message)
+    return QuotaExceeded(error.where, error.message) if error.where else PermissionDenied(error.message)
+
+
 # The first row whose class matches an error is used, so subclasses come before their bases.
 TABLE: tuple[_Row, ...] = (
     _Row(
@@ -93,16 +104,10 @@ TABLE: tuple[_Row, ...] = (
         Status.INVALID_ARGUMENT,
         lambda error: InvalidRequest(error.where, _why(error)),
     ),
-    # It has no code of its own, from which an earlier client would not know that the request had no effect.
+    # These have no codes of their own, from which an earlier client would not know that nothing took effect.
     _Row(QuotaExceeded, pb.ERROR_CODE_PERMISSION_DENIED, Status.RESOURCE_EXHAUSTED),
-    _Row(
-        PermissionDenied,
-        pb.ERROR_CODE_PERMISSION_DENIED,
-        Status.PERMISSION_DENIED,
-        lambda error: (
-            QuotaExceeded(error.where, error.message) if error.where else PermissionDenied(error.message)
-        ),
-    ),
+    _Row(LeasesPaused, pb.ERROR_CODE_PERMISSION_DENIED, Status.UNAVAILABLE),
+    _Row(PermissionDenied, pb.ERROR_CODE_PERMISSION_DENIED, Status.PERMISSION_DENIED, _denial),
     _Row(VaultClosed, pb.ERROR_CODE_VAULT_CLOSED, Status.FAILED_PRECONDITION),
     _Row(
         RevisionCompacted,
@@ -202,6 +207,8 @@ def pack_error(error: JournalError, *, taken_in: bool = False) -> pb.Error:
         packed.endpoint = error.endpoint or ""
     elif isinstance(error, InvalidRequest):
         packed.where = error.where
+    elif isinstance(error, LeasesPaused):
+        packed.where = _PAUSED
     elif isinstance(error, QuotaExceeded):
         packed.where = error.limit
     elif isinstance(error, Overloaded):

@@ -109,6 +109,7 @@ _CODES = {
     "Unavailable": UNAVAILABLE,
     "Overloaded": UNAVAILABLE,
     "SpaceFull": UNAVAILABLE,
+    "LeasesPaused": UNAVAILABLE,
     "TooSlowError": UNAVAILABLE,
     "NoCluster": UNAVAILABLE,
     "NotReady": UNAVAILABLE,

@@ -7,6 +7,7 @@ from journal.errors import JournalError, LeaseNotFound, Overloaded, Unavailable
 from journal.intake.admission import Admission
 from journal.intake.gate import unpack_batch
 from journal.intake.read_barriers import ReadReply
+from journal.model.lease_pause import INHERITED
 from journal.node.config import Environment
 from journal.node.lease.clock import IsRevoked, LeaseClock
 from journal.node.membership.leader_state import LeaderState
@@ -99,7 +100,7 @@ class LeaseKeeper:
                 reply(result)
                 return
             grant = self._space.leases.get(lease)
-            if grant is None:
+            if grant is None or (renew and grant.granted_revision == INHERITED):
                 reply(LeaseNotFound(lease))
             elif not self._leader_state.leads:
                 reply(self._leader_state.leader_error())
@@ -111,8 +112,8 @@ class LeaseKeeper:
                 self._leases.renew(lease, grant, self._clock.now())
                 reply(grant.ttl_ms)
 
-        if renew and (grant := self._space.leases.get(lease)):  # even if the barrier is overloaded
-            self._leases.renew(lease, grant, self._clock.now())
+        if renew and (grant := self._space.leases.get(lease)) and grant.granted_revision != INHERITED:
+            self._leases.renew(lease, grant, self._clock.now())  # even if the barrier is overloaded
         read_barrier(confirmed)
         if renew:
             self._note_waiting(lease, 1)

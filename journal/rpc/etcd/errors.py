@@ -58,6 +58,8 @@ def translated(error: errors.JournalError) -> CallFailed:
     """Convert a journal error to the error that etcd would report."""
     if isinstance(error, errors.OfferInvalid):  # requests are checked, so only a node's own limits are left
         return (Error.TOO_MANY_OPERATIONS if "operations" in error.why else Error.TOO_LARGE).failure()
+    if isinstance(error, errors.LeasesPaused):
+        return CallFailed(Status.UNAVAILABLE, f"synod: {error}")
     if isinstance(error, errors.QuotaExceeded):
         return over_limit(str(error))
     if isinstance(error, errors.InvalidRequest):

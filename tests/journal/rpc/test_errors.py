@@ -53,6 +53,7 @@ EXAMPLES: list[JournalError] = [
     QuotaExceeded("quota_tails", "app/shop would exceed its quota of 5 tails"),
     SpaceFull(NodeId(2), 0, 64 << 20),
     SpaceFull(NodeId(2), None, 64 << 20),
+    errors.LeasesPaused("the cluster was just restored"),
     ProtocolViolation("a verdict is of no kind that is known here"),
     JournalError("something else"),
 ]
