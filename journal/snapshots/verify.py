@@ -28,7 +28,7 @@ from journal.repair.replay import Replay
 from journal.snapshots.file import reading
 from journal.snapshots.records import FAMILIES, walk
 from journal.snapshots.records import history as whole_history
-from journal.space import Space
+from journal.space import Space, moves
 from journal.space.older import unpack_page
 from journal.space.record import BOUND_TO, MODIFIED, ORDINAL, PAYLOAD, VERSION, Stored, decode, parse
 from journal.space.slots import CHAIN_START
@@ -375,12 +375,8 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
     for key, raw in storage.iterate(records.HISTORY, family_end(records.HISTORY)):
         record = _decoded(report, key, raw)
         end = int(number_of(key[:9]))
-        if (
-            end > state.revision
-            and record
-            and record[PAYLOAD] == _payload(storage, records.CURRENT + key[9:])
-        ):
-            continue  # a copy for a slot that is not stored yet (``space.moves``)
+        if end > state.revision and record is not None and _is_early_copy(storage, key[9:], record):
+            continue
         if record is not None:
             _note_predecessor(referenced, key[9:], record, state)
             history[key[9:], end] = record[ORDINAL]
@@ -402,6 +398,12 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
             report.find(f"history of {name!r} up to revision {end}: no record leads to it")
     _verify_leases(storage, report, bound)
     report.checked.append("references between history, leases and keys")
+
+
+def _is_early_copy(storage: Storage, key: bytes, record: Stored) -> bool:
+    """Return whether ``record`` may have been copied to the history for a slot that is not stored yet."""
+    payload = record[PAYLOAD]
+    return len(payload) >= moves.VALUE_BYTES_MIN and payload == _payload(storage, records.CURRENT + key)
 
 
 def _present(storage: Storage, report: Report) -> Iterator[tuple[bytes, bytes]]:

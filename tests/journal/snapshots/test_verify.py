@@ -193,6 +193,18 @@ async def test_verify_reports_forged_records_that_have_valid_checksums() -> None
         assert (await verified(storage)).findings, forge
 
 
+async def test_verify_accepts_the_copy_of_a_large_value_that_a_crash_left_in_the_history(monkeypatch) -> None:
+    monkeypatch.setattr("journal.space.moves.VALUE_BYTES_MIN", 1)
+    storage = MemoryStorage()
+    await fill(storage)
+    key = HISTORY + (1000).to_bytes(8, "big") + b"key1"
+    value = verify_checksum(CURRENT + b"key1", storage.get(CURRENT + b"key1") or b"")
+    storage.write_now([(key, with_checksum(key, value))], sync=True)
+    assert not (await verified(storage)).findings
+    storage.write_now([(key, with_checksum(key, value + b"!"))], sync=True)
+    assert (await verified(storage)).findings
+
+
 async def test_verify_reports_a_live_key_that_the_index_does_not_list() -> None:
     storage = MemoryStorage()
     await fill(storage)
