@@ -35,6 +35,7 @@ from journal.intake.read_barriers import ReadReply
 from journal.model.witness import Witness, check_mark
 from journal.node.config import Environment
 from journal.node.config import NodeConfig as NodeConfig
+from journal.node.lease.pause import check_not_paused
 from journal.node.loop import NodeLoop
 from journal.node.membership.incarnations import PeerReply
 from journal.node.parts import build
@@ -281,6 +282,7 @@ class Node(NodeLoop):
         self._check_agreed()
         if (refusal := self._disk_space.refusal(batch, self._clock.now())) is not None:
             raise refusal
+        check_not_paused(self.space, batch)
         if batch.base > self.space.revision:
             self._submit_after_barrier(batch, reply, party)
         else:
