@@ -7,6 +7,7 @@ from journal.errors import ProtocolViolation
 from journal.node.parts import Parts
 from journal.node.requests.forwarding import Serve
 from journal.node.requests.leader_calls import Kind
+from journal.paxos.learner import ValueConflict
 from journal.paxos.messages import (
     REPAIR_MESSAGES,
     SNAPSHOT_MESSAGES,
@@ -154,6 +155,9 @@ class Inbox:
                     return
             except ProtocolViolation as violation:
                 self._logger.warning("peer.violation", peer=envelope.sender, reason=str(violation))
+                if isinstance(violation, ValueConflict):  # the histories part at a slot not yet folded here
+                    self._agreement.chains.note_difference(envelope.sender, violation.slot, now)
+                    self._node.wake()
 
     def _dispatch(self, envelope: Envelope, now: float) -> None:
         """Dispatch a message that is not only for the Paxos core. Raises ``ProtocolViolation``."""

@@ -80,6 +80,7 @@ class NodeLoop:
         self._checked = parts.checked
         self._identities = parts.identities
         self._positions = parts.course
+        self._agreement, self._chains = parts.agreement, parts.agreement.chains
         self._leader_state = parts.leader_state
         self._commands = parts.commands
         self._reads = parts.reads
@@ -182,6 +183,8 @@ class NodeLoop:
 
     def _receive(self, now: float) -> None:
         """Give the Paxos core the storage's progress, the peers' messages, and then their disconnections."""
+        if self._chains.has_news:
+            self._settle_disputes(now)
         if self._identities.has_writes:
             self._record_identities()
         is_backlogged = self._folding.bytes >= self.config.limits.learned_bytes_max and (
@@ -216,12 +219,16 @@ class NodeLoop:
     def _apply(self, now: float) -> None:
         """Fold the chosen entries, which delivers their verdicts, or go on installing a snapshot."""
         self.is_fold_deferred = False
-        if self._folding:
+        if self._folding and not self._leads_in_doubt:
             if now < self._defers_fold_until and self._may_defer_fold():
                 self.is_fold_deferred = True
             else:
                 self._fold(now)
         self._follow_fold(now)
+        if self.space.applied >= self._chains.due_slot:  # before any read is answered
+            self._chains.compare_folded(now)
+            if self._chains.has_news:
+                self._settle_disputes(now)
 
     def _may_defer_fold(self) -> bool:
         """Return whether this node is a follower at which nothing waits for the fold. It then folds a stream
@@ -285,6 +292,19 @@ class NodeLoop:
         self.wake()
 
     @property
+    def _leads_in_doubt(self) -> bool:
+        """True if this node leads, but may have diverged. It then proposes nothing, and gives no verdicts."""
+        return self._chains.is_in_doubt and self._core.leader == self.config.node
+
+    def _settle_disputes(self, now: float) -> None:
+        """Act on what is known of the peers whose chain differs."""
+        self.send(self._agreement.settle(now))
+        if self._chains.outvoted_at:
+            self._stop_participating(self._chains.describe_outvoted())
+        elif self._chains.is_in_doubt:
+            self._reads.fail(Unavailable(self._chains.describe_doubt()))
+
+    @property
     def _is_write_queue_full(self) -> bool:
         return self._writer.log_bytes >= self.config.limits.write_queue_bytes_max
 
@@ -293,6 +313,8 @@ class NodeLoop:
         self._defers_fold_until = -inf
         self._positions.advance()
         self.tails.label_work = 0
+        if self._chains.disputes and not self._identities.disowned:
+            self._settle_disputes(now)
         if not self._identities.disowned:
             self._core.note_disk(self._writer.disk_times)
             self._core.tick(now)
@@ -347,6 +369,8 @@ class NodeLoop:
     def _propose(self, now: float) -> None:
         core = self._core
         if core.leader != self.config.node or self._identities.disowned or self._is_write_queue_full:
+            return
+        if self._leads_in_doubt:
             return
         while self._commands and core.can_propose:
             if self._commands.have_had_turn and self._admission.waiting_calls:
@@ -523,7 +547,7 @@ class NodeLoop:
     def send(self, envelopes: Sequence[Envelope]) -> None:
         """Send messages to peers, unless this node has lost its promises. All outgoing messages pass here."""
         if not self._identities.disowned:
-            self._transport.send(envelopes)
+            self._transport.send(self._agreement.outgoing(envelopes))
 
     def hear(self, sender: NodeId, told: Sequence[Reached], now: float) -> None:
         """Store the peers' fsync counts that ``sender`` reports; use this node's to detect a rollback."""

@@ -30,6 +30,14 @@ from journal.paxos.timeouts import Timeouts
 from journal.types import NodeId, Slot
 
 
+class ValueConflict(ProtocolViolation):
+    """A peer reports a value as chosen in ``slot`` that this node's accepted value rules out."""
+
+    def __init__(self, slot: Slot, text: str) -> None:
+        super().__init__(text)
+        self.slot = slot
+
+
 class Learner:
     """The chosen prefix. Delivers each chosen value for folding once, in slot order."""
 
@@ -89,7 +97,7 @@ class Learner:
 
     def learn(self, record: AcceptedValue) -> None:
         """Store ``record`` as the chosen value of the next slot. Its ballot must already be promised. Raises
-        ``ProtocolViolation`` if this node accepted a different value at that ballot or a higher one."""
+        ``ValueConflict`` if this node accepted a different value at that ballot or a higher one."""
         held = self._acceptor.log.get(record.slot)
         if held is None or held.ballot < record.ballot:
             self._acceptor.accept(record)
@@ -97,9 +105,10 @@ class Learner:
         elif held.value == record.value:
             self.choose(held)
         else:
-            raise ProtocolViolation(
+            text = (
                 f"slot {record.slot} learned at ballot {record.ballot} differs from the one at {held.ballot}"
             )
+            raise ValueConflict(record.slot, text)
 
     def install(self, chosen: Slot, memberships: Iterable[tuple[Slot, Membership]]) -> None:
         """Advance the chosen prefix to ``chosen``, the last slot of a snapshot. See ``Paxos.install``."""

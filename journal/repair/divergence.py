@@ -132,7 +132,7 @@ class ChainComparison:
         if (own := self._chain_at(slot)) is None:
             return None
         if own != theirs.chain:
-            self._differs(peer, slot, now)
+            self.note_difference(peer, slot, now)
             return False
         known = self._agreements.get(peer)
         if known is None or slot >= known.slot or now >= known.until:
@@ -146,7 +146,8 @@ class ChainComparison:
             self._judge(now)
         return True
 
-    def _differs(self, peer: NodeId, slot: Slot, now: float) -> None:
+    def note_difference(self, peer: NodeId, slot: Slot, now: float) -> None:
+        """Record that ``peer`` has another history at ``slot``."""
         self._agreements.pop(peer, None)
         if peer not in self._core.endpoints or slot >= self.disputes.get(peer, inf):
             return

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import trio
 
+from journal.commits import outcome_head
 from journal.entries import KIND_OFFERS, kind_of, unpack_offers
 from journal.errors import DataFolderError, FolderDamaged, ProtocolViolation, RecordDamaged
 from journal.limits import Limits
@@ -33,7 +34,7 @@ from journal.space import Space
 from journal.storage.identity import Identity, read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.log import LogStore
-from journal.storage.records import TRANSFER
+from journal.storage.records import OUTCOME, TRANSFER, number_key, verify_checksum
 from journal.storage.state import read_state
 from journal.types import NodeId, Revision, Slot
 from journal.util.files import exists, is_dir, is_file
@@ -197,6 +198,22 @@ def _require_one_cluster(opened: Sequence[_Opened]) -> None:
             )
         if other.identity.node == last.identity.node:
             raise DataFolderError(f"{last.path} and {other.path} both belong to node {last.identity.node}")
+        slot = min(other.survivor.applied, last.survivor.applied)
+        if len({_chain_at(other.storage, slot), _chain_at(last.storage, slot)} - {None}) > 1:
+            raise DataFolderError(
+                f"{last.path} and {other.path} hold different histories at slot {slot}, which cannot be"
+                " merged: choose one of them"
+            )
+
+
+def _chain_at(storage: LevelDBStorage, slot: Slot) -> bytes | None:
+    """Return a directory's chain after ``slot``; None if that slot is trimmed, or its record is damaged."""
+    with contextlib.suppress(RecordDamaged):
+        if (state := read_state(storage)) is not None and state.applied == slot:
+            return state.chain
+        if (raw := storage.get(key := number_key(OUTCOME, slot))) is not None:
+            return outcome_head(verify_checksum(key, raw)).chain
+    return None
 
 
 async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) -> Salvage:

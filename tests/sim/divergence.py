@@ -237,6 +237,20 @@ async def _serves(world: World, host: Host) -> bool:
     return False
 
 
+def _is_blocked(node: Node, peers: Sequence[Node]) -> bool:
+    """Return whether ``node`` has accepted a value for its next slot that rules out each peer's chosen one."""
+    held = node.parts.core.held(slot := Slot(node.parts.core.chosen + 1))
+    chosen = [
+        record
+        for peer in peers
+        if peer.space.applied >= slot and not differ(node, peer)
+        for record in peer.parts.log_store.held(slot, slot, 1)
+    ]
+    return bool(held and chosen) and all(
+        held and held.ballot >= record.ballot and held.value != record.value for record in chosen
+    )
+
+
 async def _unsettled(world: World) -> tuple[str, list[Host]]:
     """Return how the cluster falls short of the promise, if it does, and the hosts that must not serve."""
     hosts = list(world.hosts.values())
@@ -244,6 +258,8 @@ async def _unsettled(world: World) -> tuple[str, list[Host]]:
     if len(nodes) < len(hosts):
         return "a node is down", []
     inside = [host for host in hosts if not nodes[host].disowned]
+    blocked = [host for host in inside if _is_blocked(nodes[host], [nodes[other] for other in inside])]
+    inside = [host for host in inside if host not in blocked]
     if not any(differ(nodes[one], nodes[other]) for one, other in combinations(inside, 2)):
         agreeing = inside  # without a majority they may serve stale reads, as after any other failure
     else:
@@ -254,7 +270,7 @@ async def _unsettled(world: World) -> tuple[str, list[Host]]:
         alarms = {alarm.name for alarm in nodes[host].alarms()}
         if await _serves(world, host) or not alarms & {"diverged", "disputed", "disowned"}:
             return f"node {host.number} serves, or has no alarm", []
-        if 2 * len(agreeing) > len(hosts) and not nodes[host].disowned:
+        if 2 * len(agreeing) > len(hosts) and not nodes[host].disowned and host not in blocked:
             return f"node {host.number} is not told that it is outvoted", []
     if 2 * len(agreeing) > len(hosts):
         for host in agreeing:

@@ -446,6 +446,8 @@ class Watch(Observer):
                 self._world.violate(
                     "no correct node is taken for a wrong one", f"node {host.number}: {node.disowned}"
                 )
+            if disputes := node.parts.agreement.chains.disputes:
+                self._world.violate("no correct node is taken for a wrong one", f"{host.number}: {disputes}")
             self._check_index(node)
             limits, core = node.config.limits, node.parts.core
             ahead = node.config.paxos.accept_ahead_slots_max

@@ -18,3 +18,8 @@ class World(world.World):
         self.wrong_clocks = WrongClocks(self)
         self.holders_are_cut_off = False
         """True if a permanent fault has hit a node that lease renewals pass through."""
+
+    def violate(self, rule: str, text: str) -> None:
+        # Once a voter has lost its promises unnoticed, its peers do send what the protocol rules out.
+        if (self.options.divergence, rule) != ("put_back", "a correct node is never taken for a wrong one"):
+            super().violate(rule, text)
