@@ -39,7 +39,8 @@ def of_nodes(statuses: Collection[NodeStatus], now: float) -> Iterator[Problem]:
                 unknown.of(node, text=None) for unknown in (ProblemType.NODE_DISK, ProblemType.NODE_CLOCK)
             )
             yield from (ProblemType.NODE.of(node, name, text=None) for name in OTHER_ALARMS)
-    yield from _of_clocks(statuses, now)
+    voters = {member.node for member in newest.members if member.voter} if newest else set()
+    yield from _of_clocks(statuses, voters, now)
 
 
 def leader_among(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
@@ -67,9 +68,17 @@ def _risk_to_quorum(leader: NodeStatus, alarms: Mapping[NodeId, Collection[str]]
     return f"the journal would not survive another failure: {why}" if is_at_risk else ""
 
 
-def _of_clocks(statuses: Collection[NodeStatus], now: float) -> Iterator[Problem]:
+def _of_clocks(statuses: Collection[NodeStatus], voters: Collection[NodeId], now: float) -> Iterator[Problem]:
+    """Yield the verdicts on clocks. Only a majority of all voters can show that a node's is wrong."""
     times = {status.node: status.time_ms / 1000 for status in statuses if status.time_ms}
-    agreed = majority_time(times.values(), len(times)) if len(times) > 1 else None
+    of_voters = [time for node, time in times.items() if node in voters]
+    agreed = majority_time(of_voters, len(voters)) if len(voters) > 1 else None
+    if agreed is None and times:
+        slowest, fastest = min(times, key=times.__getitem__), max(times, key=times.__getitem__)
+        if not agree(times[slowest], times[fastest]):
+            skew = skew_text(times[fastest] - times[slowest])
+            text = f"the clock of node {fastest} is {skew} node {slowest}'s"
+            yield ProblemType.NODES_CLOCKS.of(text=f"{text}, and no majority shows which is right")
     is_alone = all(len(status.members) == 1 for status in statuses)
     for node, time in sorted(times.items()):
         if agreed is None:  # nothing shows whose clock is wrong

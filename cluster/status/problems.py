@@ -83,6 +83,7 @@ class ProblemType(Declaration, Enum):
         is_grave=True,
         has_figures=True,
     )
+    NODES_CLOCKS = Declaration("node/clocks", Source.NODES, "clock", has_figures=True)
     NODE = Declaration("node/NODE/ALARM", Source.NODES, has_figures=True)
     OWN_CLOCK = Declaration("", Source.NODES, "clock")
     CLOCK = Declaration("process/PROGRAM/NAME/clock", Source.NODES, "clock", has_figures=True)

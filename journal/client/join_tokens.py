@@ -22,10 +22,13 @@ def new_token(
     fingerprint: str,
     life_s: float = LIFE_S,
     grant: Grant | None = None,
+    now: float | None = None,
 ) -> tuple[JoinToken, Token]:
-    """Return a new join token and the record that the cluster stores for it. ``fingerprint`` is the CA's."""
+    """Return a new join token and the record that the cluster stores for it. ``fingerprint`` is the CA's.
+    ``now``: the journal's time, by which nodes check the token; without it, this machine's."""
+    now = time.time() if now is None else now
     token = JoinToken(role, fingerprint, os.urandom(SECRET_BYTES))
-    return token, Token(role, name, tuple(hosts), int(time.time() + life_s), grant=grant)
+    return token, Token(role, name, tuple(hosts), int(now + life_s), grant=grant)
 
 
 async def signing_fingerprint(journal: Journal) -> str:

@@ -50,7 +50,7 @@ from journal.program import logs
 from journal.program.compiled import check_compiled
 from journal.program.escrow import escrow_keys
 from journal.program.issued import record_issued
-from journal.program.node_tls import find_identity, keeper_of, life_of
+from journal.program.node_tls import find_identity, keep_valid, keeper_of, life_of
 from journal.program.options import NodeOptions as NodeOptions
 from journal.program.options import membership_of
 from journal.program.process import free_cycles, reuse_large_buffers
@@ -378,6 +378,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         tasks.append(partial(_log_why_leaderless, node, log))
         if access is not None:
             tasks.append(keeper_of(node, access, log).run)
+            tasks.append(partial(keep_valid, access.credentials, options.certificate_life, log))
             tasks.append(partial(record_issued, node, access, origin, log))
             tasks.append(partial(escrow_keys, node, access, log))
             tasks.append(partial(record_reader_backups, server.edge, access, log))

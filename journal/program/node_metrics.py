@@ -65,6 +65,8 @@ def _leadership(node: Node, status: NodeStatus) -> Iterator[Metric]:
     on = {alarm.name for alarm in node.alarms()}
     yield gauge_by("synod_alarm", "1 while the alarm is on.", "alarm", {name: name in on for name in ALARMS})
     yield gauge("synod_uptime_seconds", "Time since the node started.", status.uptime_s)
+    agrees = not node.journal_clock.problem()
+    yield gauge("synod_clock_agrees", "1 while its clock agrees with the journal's.", agrees)
     ends_s = status.identity_ends_s
     yield gauge_by(
         "synod_identity_left_seconds",

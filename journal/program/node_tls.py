@@ -1,18 +1,21 @@
 """A node's TLS identity: locating, checking and renewing its certificate."""
 
 import time
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
+import trio
 from structlog.typing import FilteringBoundLogger
 
 from journal.client.cert_renewal import CertificateRenewer
+from journal.errors import JournalError
 from journal.security.access import Access
 from journal.security.authority import LIFE, new_key, write_identity
 from journal.security.credentials import OWN, TRUSTED, Credentials, CredentialsUnusable, Tls
 from journal.security.identity import Identity, Role
 from journal.security.keyring import Keyring
-from journal.security.lifetime import ALARM_LEFT, Lifetime
+from journal.security.lifetime import Lifetime
 from journal.security.records import AUTHORITIES
 from journal.security.registrar import Registrar, hosts_in
 from journal.types import NodeId
@@ -21,6 +24,7 @@ lazy from journal.node import Node
 
 IDENTITY = "identity"
 """Default certificate directory, inside a process's data directory."""
+VALIDITY_POLL_S = 2.0
 
 
 def find_identity(named: Path | None, folder: Path) -> Path | None:
@@ -52,7 +56,7 @@ def node_access(
     signs = Keyring(identity).is_there and (who.cluster, who.role) == (cluster, Role.NODE)
     if who != expected and not signs:
         raise ValueError(f"the identity in {identity} is {who}, expected that of node {node} of {cluster}")
-    if signs and (who != expected or credentials.life.passed(time.time()) > 1 - ALARM_LEFT):
+    if signs and (who != expected or credentials.life.needs_replacing(time.time())):
         _reissue(credentials, expected, life)
         credentials = Credentials(identity)
     return Access(credentials, mode)
@@ -78,11 +82,25 @@ def keeper_of(node: Node, access: Access, log: FilteringBoundLogger) -> Certific
     return CertificateRenewer(access.credentials, endpoints, log, news=lambda: node.space.get(AUTHORITIES))
 
 
+async def keep_valid(credentials: Credentials, life: timedelta, log: FilteringBoundLogger) -> None:
+    """Sign a running node's certificate whenever it is not valid, as after a step of the clock, until
+    cancelled. No peer would renew it."""
+    keyring = Keyring(credentials.folder)
+    while keyring.is_there:
+        await trio.sleep(VALIDITY_POLL_S)
+        with suppress(JournalError, OSError):  # the node's alarm reports an expired certificate
+            now = time.time()
+            if not credentials.life.includes(now) and now < [*keyring.authorities().values()][-1].expires_at:
+                _reissue(credentials, credentials.identity, life)
+                log.warning("identity.signed", reason="the certificate was not valid by this machine's clock")
+
+
 def _reissue(credentials: Credentials, who: Identity, life: timedelta) -> None:
     """Sign a node's certificate with the CA key on its own disk, after a rejoin or a long downtime. Otherwise
-    a cluster whose certificates have all expired could not start."""
+    a cluster whose certificates have all expired could not start. It is revoked if the old one was."""
     registrar = Registrar(credentials.folder, life)
     private, public = new_key()
     hosts = hosts_in((credentials.folder / OWN).read_bytes())
-    certificate, _issued = registrar.grant(who, public, hosts)
+    now = registrar.extending(credentials.life)
+    certificate, _issued = registrar.grant(who, public, hosts, above=credentials.serial, now=now)
     write_identity(credentials.folder, private, certificate, [(credentials.folder / TRUSTED).read_bytes()])

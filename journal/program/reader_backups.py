@@ -1,7 +1,5 @@
 """Records the snapshots that readers have fetched to other machines, since a reader cannot write."""
 
-import time
-
 import trio
 from structlog.typing import FilteringBoundLogger
 
@@ -27,6 +25,6 @@ async def record_reader_backups(edge: Edge, access: Access, log: FilteringBoundL
                     async with connect(
                         endpoints, cluster=edge.node.config.cluster, **terms(access)
                     ) as journal:
-                        await journal.offer(copy_offer(Copy(host, time.time())))
+                        await journal.offer(copy_offer(Copy(host, edge.node.journal_clock.bounds().earliest)))
                 except JournalError as error:
                     log.warning("backup.not_recorded", reason=str(error))

@@ -13,6 +13,7 @@ from structlog.typing import FilteringBoundLogger
 
 from journal.client import Journal, connect
 from journal.errors import InvalidRequest, JournalError
+from journal.model.clocks import majority_bounds
 from journal.offers import Delete, Offer, prefix_range
 from journal.security.access import Access, terms
 from journal.security.records import BINDINGS, ISSUED, PERMANENT_SERIAL, REVOKED, read_issued, revoked_below
@@ -56,7 +57,8 @@ def deletions(
     revoked: Mapping[bytes, Record], issued: Mapping[bytes, Record], settled: int, clocks_s: Sequence[float]
 ) -> list[Offer]:
     """Return offers that delete expired, revoked identities. ``clocks_s``: each voter's time, or 0."""
-    now_s = sorted(clocks_s, reverse=True)[len(clocks_s) // 2]
+    bounds = majority_bounds(clocks_s, len(clocks_s))
+    now_s = bounds.earliest if bounds else 0.0
     offers = []
     for key, revocation in revoked.items():
         identity = key.removeprefix(REVOKED)

@@ -14,12 +14,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from journal.security.credentials import OWN, TRUSTED, host_name_of
 from journal.security.identity import Identity
+from journal.security.lifetime import BACKDATED_S
 from journal.util.files import write_atomically
 
 LIFE = timedelta(days=90)
 AUTHORITY_LIFE = timedelta(days=3650)
-BACKDATED = timedelta(hours=1)
-"""Certificates are backdated by this much to tolerate clock skew."""
+AUTHORITY_BEGINS = datetime.fromtimestamp(0, UTC)
+"""A CA is valid from here on, so that no clock at its creation or later makes it "not valid yet"."""
 
 
 class Authority:
@@ -35,17 +36,22 @@ class Authority:
         chains, so that peers that trust only the old CA accept them."""
 
     @classmethod
-    def new(cls, cluster: str, before: Authority | None = None) -> Authority:
-        """Create a CA. ``before`` is the CA that it replaces, which cross-signs it."""
+    def new(cls, cluster: str, before: Authority | None = None, now: float | None = None) -> Authority:
+        """Create a CA. ``before`` is the CA that it replaces, which cross-signs it. ``now``: the Unix time,
+        if not this machine's."""
+        now = time.time() if now is None else now
         key = ec.generate_private_key(ec.SECP256R1())
-        serial = NameOID.SERIAL_NUMBER, f"{new_serial() >> 64:x}"  # CAs with one subject would be confused
+        serial = (
+            NameOID.SERIAL_NUMBER,
+            f"{new_serial() >> 64:x}",
+        )  # CAs with one subject would be confused
         names = (NameOID.COMMON_NAME, f"Synod {cluster}"[:64]), serial
         name = x509.Name([x509.NameAttribute(*attribute) for attribute in names])
         above = before.certificate.serial_number if before is not None else 0
-        certificate = _authority(name, name, key.public_key(), key, above)
+        certificate = _authority(name, name, key.public_key(), key, now, above)
         if before is None:
             return cls(key, certificate)
-        cross_signed = _authority(name, before.certificate.subject, key.public_key(), before._key)
+        cross_signed = _authority(name, before.certificate.subject, key.public_key(), before._key, now)
         return cls(key, certificate, cross_signed.public_bytes(serialization.Encoding.PEM))
 
     @property
@@ -82,11 +88,13 @@ class Authority:
         hosts: Iterable[str] = (),
         life: timedelta = LIFE,
         above: int = 0,
+        now: float | None = None,
     ) -> bytes:
         """Return a certificate (PEM) of ``who`` for a public key (PEM). Raises ``ValueError``.
 
         ``hosts``: extra names and addresses, for clients that verify host names, such as browsers.
-        ``above``: the serial will be greater than this, regardless of this machine's clock.
+        ``above``: the serial will be greater than this, regardless of the time.
+        ``now``: the Unix time of the issue, if not this machine's.
         """
         key = serialization.load_pem_public_key(public_key)
         if not isinstance(key, ec.EllipticCurvePublicKey):
@@ -97,11 +105,13 @@ class Authority:
             *(_host(host) for host in hosts),
         ]
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, who.short)])
-        now = datetime.now(UTC)
-        end = min(now + life, self.certificate.not_valid_after_utc)  # it cannot outlive its CA
-        serial = max(new_serial(), above + 1)
+        now = time.time() if now is None else now
+        issue = datetime.fromtimestamp(now, UTC)
+        begin = issue - timedelta(seconds=BACKDATED_S)
+        end = min(issue + life, self.certificate.not_valid_after_utc)  # it cannot outlive its CA
+        serial = max(new_serial(now), above + 1)
         builder = _builder(
-            subject, self.certificate.subject, key, now, end, self._key.public_key(), serial=serial
+            subject, self.certificate.subject, key, begin, end, self._key.public_key(), serial=serial
         )
         uses = [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
         certificate = (
@@ -135,12 +145,12 @@ def _authority(
     issuer: x509.Name,
     public: ec.EllipticCurvePublicKey,
     signer: ec.EllipticCurvePrivateKey,
+    now: float,
     above: int = 0,
 ) -> x509.Certificate:
     """Return a CA certificate. Its path length of 1 lets it cross-sign its successor."""
-    now = datetime.now(UTC)
-    serial = max(new_serial(), above + 1)
-    builder = _builder(name, issuer, public, now, now + AUTHORITY_LIFE, signer.public_key(), serial)
+    serial, end = max(new_serial(now), above + 1), datetime.fromtimestamp(now, UTC) + AUTHORITY_LIFE
+    builder = _builder(name, issuer, public, AUTHORITY_BEGINS, end, signer.public_key(), serial)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
     return builder.add_extension(_usage(signs=True), critical=True).sign(signer, hashes.SHA256())
 
@@ -149,7 +159,7 @@ def _builder(
     subject: x509.Name,
     issuer: x509.Name,
     key: ec.EllipticCurvePublicKey,
-    now: datetime,
+    begin: datetime,
     end: datetime,
     signer: ec.EllipticCurvePublicKey,
     serial: int,
@@ -160,16 +170,17 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(serial)
-        .not_valid_before(now - BACKDATED)
+        .not_valid_before(begin)
         .not_valid_after(end)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer), critical=False)
     )
 
 
-def new_serial() -> int:
+def new_serial(now: float | None = None) -> int:
     """Return a serial that increases with time, so that all certificates before a moment can be revoked."""
-    return time.time_ns() // 1_000_000 << 64 | int.from_bytes(os.urandom(8), "big")
+    now = time.time() if now is None else now
+    return max(int(now * 1000), 1) << 64 | int.from_bytes(os.urandom(8), "big")
 
 
 def serial_of(certificate: bytes) -> int:

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from journal.errors import JournalError
 from journal.security.identity import Identity, IdentityInvalid, Role, parse_identity
-from journal.security.lifetime import Lifetime, issued_at
+from journal.security.lifetime import Lifetime
 from journal.security.policy import Caller
 from journal.util.endpoints import endpoint_of
 
@@ -149,8 +149,9 @@ class Credentials:
         if who is None:
             raise self._unusable(f"the certificate in {OWN} names no identity")
         self._loaded_stamps = stamps
-        made_at = issued_at(int(certificate["serialNumber"], 16))
-        self._life = Lifetime(made_at, ssl.cert_time_to_seconds(certificate["notAfter"]))
+        self.serial = int(certificate["serialNumber"], 16)
+        begins_at, ends_at = (ssl.cert_time_to_seconds(certificate[end]) for end in ("notBefore", "notAfter"))
+        self._life = Lifetime.of(self.serial, begins_at, ends_at)
         self._contexts.clear()
         self._pem_files = None
         return who

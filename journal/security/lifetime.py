@@ -7,18 +7,33 @@ RENEWED_AT: Final = (0.5, 0.8)
 ALARM_LEFT: Final = 0.2
 """With less than this fraction of the lifetime left, renewal is overdue."""
 DAY_S: Final = 86_400
+BACKDATED_S: Final = DAY_S
+"""A certificate is valid from this long before its issue, so that a mistaken time zone locks nobody out."""
 
 
-def issued_at(serial: int) -> float:
-    """Return a certificate's issue time (Unix time) from its serial; its ``notBefore`` is backdated."""
+def serial_time(serial: int) -> float:
+    """Return the Unix time in a certificate's serial: that of its issue, unless it had to exceed another."""
     return (serial >> 64) / 1000
 
 
 class Lifetime(NamedTuple):
-    """A certificate's issue and expiry times, as Unix time."""
+    """A certificate's times of issue, expiry and first validity, as Unix time."""
 
     made_at: float
     ends_at: float
+    begins_at: float = 0.0
+
+    @classmethod
+    def of(cls, serial: int, begins_at: float, ends_at: float) -> Lifetime:
+        """Return a certificate's lifetime. A wrong clock may have put its serial into the future."""
+        return cls(min(serial_time(serial), begins_at + BACKDATED_S + 1), ends_at, begins_at)
+
+    def includes(self, now: float) -> bool:
+        return self.begins_at <= now < self.ends_at
+
+    def needs_replacing(self, now: float) -> bool:
+        """Return whether the certificate is not valid yet, or its renewal is overdue."""
+        return now < self.begins_at or self.passed(now) > 1 - ALARM_LEFT
 
     @property
     def lasts_s(self) -> float:

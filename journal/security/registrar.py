@@ -1,5 +1,6 @@
 """Issuance of certificates, with the CA keys on this node's disk."""
 
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import timedelta
@@ -10,10 +11,12 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 
 from journal.errors import InvalidRequest, Unavailable
-from journal.security.authority import LIFE, Authority, new_key, serial_of, write_identity
+from journal.model.clocks import Bounds
+from journal.security.authority import LIFE, Authority, new_key, new_serial, serial_of, write_identity
 from journal.security.credentials import TRUSTED, host_name_of
 from journal.security.identity import Identity, Role, parse_identity
 from journal.security.keyring import Keyring
+from journal.security.lifetime import Lifetime
 from journal.security.records import Authorities, Issued
 from journal.security.vault import Vault
 
@@ -67,12 +70,18 @@ class Registrar:
         hosts: Iterable[str],
         authorities: Authorities | None = None,
         above: int = 0,
+        now: Bounds | None = None,
     ) -> tuple[bytes, Issued]:
         """Issue a certificate; return its chain (PEM) and its record for the journal. Raises
-        ``InvalidRequest`` for a key or hosts that cannot be signed."""
+        ``InvalidRequest`` for a key or hosts that cannot be signed.
+
+        ``now``: the time, if not this machine's. The certificate has its full life by either bound.
+        """
+        earliest, latest = now or (time.time(),) * 2
+        life = self.life + timedelta(seconds=latest - earliest)
         authority = self.signer(who.role, authorities)
         try:
-            certificate = authority.sign(who, public_key, hosts, self.life, above)
+            certificate = authority.sign(who, public_key, hosts, life, above, earliest)
         except (ValueError, TypeError) as error:
             raise InvalidRequest("public_key", str(error)) from None
         cert = x509.load_pem_x509_certificate(certificate)
@@ -81,7 +90,13 @@ class Registrar:
         is_rotating = len(self.trusted(authorities)) > 1
         return certificate + (authority.cross_signed if is_rotating else b""), issued
 
-    def write(self, who: Identity, hosts: Iterable[str], folder: Path) -> bytes:
+    def extending(self, old: Lifetime) -> Bounds:
+        """Return the ``now`` for a certificate that replaces another on this machine's word alone. It is
+        valid whenever the old one was, so it still works if the clock turns out to be wrong."""
+        now = time.time()
+        return Bounds(min(now, old.made_at), max(now, old.ends_at - self.life.total_seconds()))
+
+    def write(self, who: Identity, hosts: Iterable[str], folder: Path, now: Bounds | None = None) -> bytes:
         """Write a new identity to a directory, without the journal; return its certificate. A node's
         directory also gets the CA keys and the keys that encrypt secrets."""
         if who.role is Role.NODE and folder != self._folder:
@@ -89,7 +104,7 @@ class Registrar:
             Vault.install(folder, sealing)
             Keyring(folder).add_authorities(authorities)
         private, public = new_key()
-        certificate, _issued = self.grant(who, public, hosts_for(who, hosts))
+        certificate, _issued = self.grant(who, public, hosts_for(who, hosts), None, new_serial(), now)
         write_identity(folder, private, certificate, self.trusted(None))
         return certificate
 

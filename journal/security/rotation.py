@@ -34,6 +34,7 @@ def waits_for(
             for who, certificate in issued.items()
             if not who.startswith(f"{Role.NODE}/")
             and certificate.expires_s > now
+            and not certificate.before_restore
             and certificate.serial >= revoked.get(who, 0)
         )
     return [who for who in candidates if who not in issued or issued[who].authority != newest]

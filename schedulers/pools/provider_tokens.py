@@ -10,6 +10,7 @@ from cluster.access.admission import GRANTED, PERMANENTLY, binding_key, grant_ke
 from cluster.access.roles import BINDINGS
 from cluster.offers.common import label_of
 from journal.client import Journal, OfferRejected
+from journal.client.clock import journal_time
 from journal.client.join_tokens import new_token, signing_fingerprint
 from journal.errors import InvalidRequest
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
@@ -51,7 +52,8 @@ async def admit(journal: Journal, cluster: str, pool: str, machine: str, life_s:
             await journal.offer(Offer((Put(binding, cluster.encode()),), expect=((binding, 0),), label=label))
     if await journal.get(issued_key(who)) or await journal.get(revoked_key(who)):
         return None
-    token, kept = new_token(Role.AGENT, instance, (), await signing_fingerprint(journal), life_s)
+    fingerprint, now = await signing_fingerprint(journal), await journal_time(journal)
+    token, kept = new_token(Role.AGENT, instance, (), fingerprint, life_s, now=now)
     key = token_key(token.digest)
     absent = tuple((each, 0) for each in (key, issued_key(who), revoked_key(who)))
     await journal.offer(Offer((Put(key, kept.pack()),), expect=absent, label=label))

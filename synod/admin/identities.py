@@ -1,6 +1,5 @@
 """Administration of identities in a running cluster. Changes are offers, so their author is recorded."""
 
-import time
 from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import NamedTuple
 
@@ -8,6 +7,7 @@ from cluster.feed import follow
 from cluster.ops import ClusterError, InstanceNotFound, near
 from cluster.state import InstanceView
 from journal.client import Journal, OfferRejected
+from journal.client.clock import journal_time
 from journal.client.join_tokens import new_token, signing_fingerprint
 from journal.errors import InvalidRequest
 from journal.offers import Delete, Offer, Put, prefix_range
@@ -93,14 +93,15 @@ async def create_token(
     grant: Grant | None = None,
 ) -> JoinToken:
     """Create a one-time join token. Raises ``InvalidRequest`` if neither journal nor caller knows a CA."""
-    token, kept = new_token(role, name, hosts, await signing_fingerprint(journal), life_s, grant)
+    fingerprint, now = await signing_fingerprint(journal), await journal_time(journal)
+    token, kept = new_token(role, name, hosts, fingerprint, life_s, grant, now)
     await keep_tokens(journal, {token.digest: kept}, f"a token for {role}/{name or 'whoever joins'}")
     return token
 
 
 async def keep_tokens(journal: Journal, kept: Mapping[str, Token], label: str) -> None:
     """Enter join tokens by their digests, and forget those that expired long ago."""
-    old = time.time() - TOKENS_KEPT_S
+    old = await journal_time(journal) - TOKENS_KEPT_S
     tokens = await journal.scan(*prefix_range(TOKENS))
     gone = [Delete(key) for key, record in tokens.items if read_token(record.value).expires_s < old]
     made = [Put(token_key(digest), token.pack()) for digest, token in kept.items()]
@@ -116,7 +117,7 @@ async def revoke(journal: Journal, name: str, *, is_unlisted: bool = False, forc
     Raises ``IdentityNotFound``, ``InvalidRequest`` or ``MajorityNeeded``.
     """
     known = {each.who: each for each in await identities(journal)}
-    tokens = await _unused_tokens(journal)
+    tokens = await _unused_tokens(journal, await journal_time(journal))
     names = {*known, *tokens.values(), *(f"{Role.NODE}/{member.node}" for member in await journal.members())}
     if journal.credentials is not None:
         names.add(journal.credentials.identity.short)
@@ -124,9 +125,10 @@ async def revoke(journal: Journal, name: str, *, is_unlisted: bool = False, forc
     if who.startswith(f"{Role.NODE}/") and not force:
         _check_majority(await journal.status(), who, await revoked_names(journal))
     cancelled = [Delete(key) for key, named in tokens.items() if named == who]
+    now = await journal_time(journal)
     record = await journal.get(issued_key(who))
     newest = read_issued(record.value).serial if record is not None else 0
-    below = max(new_serial(), newest + 1)  # the clock of who signed it may be ahead
+    below = max(new_serial(now), newest + 1)  # the clock of who signed it may be ahead
     key, unchanged = revoked_key(who), (issued_key(who), record.mod if record is not None else 0)
     first_lease = leases_of(who, read_issued(record.value).grant if record is not None else None).start
     try:
@@ -191,14 +193,14 @@ def _resolve(name: str, names: Sequence[str], is_unlisted: bool) -> str:
     raise IdentityNotFound(f"there is no identity {name}{suggestion}")
 
 
-async def _unused_tokens(journal: Journal) -> dict[bytes, str]:
+async def _unused_tokens(journal: Journal, now: float) -> dict[bytes, str]:
     """Return the role and name that each join token would still let in, by the token's key."""
     stored = await journal.scan(*prefix_range(TOKENS))
     tokens = {key: read_token(record.value) for key, record in stored.items}
     return {
         key: f"{token.role}/{token.name}"
         for key, token in tokens.items()
-        if token.name and not token.used_by and token.expires_s > time.time()
+        if token.name and not token.used_by and token.expires_s > now
     }
 
 

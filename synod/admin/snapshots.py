@@ -1,7 +1,6 @@
 """Saves a snapshot of a running cluster, and identifies the agent liveness keys that a restore expires."""
 
 import socket
-import time
 from collections.abc import Callable
 from contextlib import aclosing
 from pathlib import Path
@@ -11,6 +10,7 @@ import trio
 from cluster.keys import Kind, parse
 from cluster.status.processes import is_local
 from journal.client import Journal
+from journal.client.clock import journal_time
 from journal.errors import JournalError
 from journal.model.backup_copies import Copy, copy_offer
 from journal.program.places import outlives_servers
@@ -54,7 +54,7 @@ async def note_copy(journal: Journal, file: Path) -> None:
     status = await journal.status()
     endpoints = [member.endpoint for member in status.members]
     if not is_local(status) and await trio.to_thread.run_sync(outlives_servers, file, endpoints):
-        await journal.offer(copy_offer(Copy(socket.gethostname(), time.time())))
+        await journal.offer(copy_offer(Copy(socket.gethostname(), await journal_time(journal))))
 
 
 def is_agent_alive(key: bytes) -> bool:

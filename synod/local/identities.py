@@ -6,13 +6,13 @@ apart from the processes' data, so a node that loses its folder can still ask to
 
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from journal.security.authority import Authority
 from journal.security.credentials import OWN, TRUSTED, Credentials, CredentialsUnusable
 from journal.security.identity import Identity, Role
 from journal.security.keyring import Keyring
-from journal.security.lifetime import ALARM_LEFT
 from journal.security.registrar import Registrar
 from journal.security.vault import Vault
 from journal.util.files import exists
@@ -31,7 +31,10 @@ def provide(folder: Path, who: Identity, hosts: Iterable[str] = ()) -> None:
         Keyring(folder).add_authorities([Authority.new(who.cluster).pack()])
         signer = Registrar(folder)
     if not _is_good(folder, who, signer):
-        signer.write(who, hosts, folder)
+        now = None
+        with suppress(CredentialsUnusable):
+            now = signer.extending(Credentials(folder).life)
+        signer.write(who, hosts, folder, now)
 
 
 def _signer(home: Path) -> Registrar | None:
@@ -45,4 +48,4 @@ def _is_good(folder: Path, who: Identity, signer: Registrar) -> bool:
         return False
     present = Credentials(folder)
     is_same = present.identity == who or who.role is Role.NODE  # one that rejoined has another number
-    return is_same and present.life.passed(time.time()) < 1 - ALARM_LEFT
+    return is_same and not present.life.needs_replacing(time.time())

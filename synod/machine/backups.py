@@ -2,13 +2,15 @@
 
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import trio
 
 from journal.client import Journal
+from journal.client.clock import journal_time
 from journal.model.backup_copies import Copy, copy_offer
+from journal.model.clocks import FUTURE_MIN_S
 from journal.program import places
 from journal.security.keyring import Keyring
 from journal.security.registrar import Registrar
@@ -34,8 +36,24 @@ def _pattern(machine: Machine) -> str:
     return f"{machine.name}-*Z.synod"
 
 
+def _by_age(machine: Machine) -> Callable[[str], tuple[bool, str]]:
+    """Return the key that sorts backups' names, the oldest first. One that is named after a future time is
+    from before the clock was set back, so it must not outlast the backups since then."""
+    future = _name(machine, time.time() + FUTURE_MIN_S)
+    return lambda name: (name <= future, name)
+
+
+def _oldest_first(folder: MachineFolder, machine: Machine) -> list[Path]:
+    age = _by_age(machine)
+    return sorted(saved(folder, machine), key=lambda file: age(file.name))
+
+
+def _name(machine: Machine, now: float) -> str:
+    return time.strftime(f"{machine.name}-%Y%m%dT%H%M%SZ.synod", time.gmtime(now))
+
+
 def is_due(folder: MachineFolder, machine: Machine) -> bool:
-    files = saved(folder, machine)
+    files = _oldest_first(folder, machine)
     return not files or not 0 <= time.time() - files[-1].stat().st_mtime < machine.backup_every_s
 
 
@@ -65,7 +83,7 @@ def back_up(folder: MachineFolder) -> Path:
 
 def new_file(place: Path, machine: Machine, now: float) -> Path:
     """Return the name for a backup: that of this second, or of the next one that has none."""
-    while exists(file := place / time.strftime(f"{machine.name}-%Y%m%dT%H%M%SZ.synod", time.gmtime(now))):
+    while exists(file := place / _name(machine, now)):
         now += 1
     return file
 
@@ -86,19 +104,20 @@ def _back_up(folder: MachineFolder) -> Path:
         if machine.keys_dir:  # after the snapshot, so that they open all of it
             copy_keys(folder, Path(machine.keys_dir))
         if server := (await roster.servers(journal)).get(machine.name):
-            now = server._replace(
-                backup_every_s=machine.backup_every_s, backup_due_since=time.time(), backup_keys=keys_label
+            now = await journal_time(journal)
+            server = server._replace(
+                backup_every_s=machine.backup_every_s, backup_due_since=now, backup_keys=keys_label
             )
-            await roster.note(journal, machine.name, now)
+            await roster.note(journal, machine.name, server)
         nodes = [member.endpoint for member in await journal.members()]
         if place_elsewhere := await trio.to_thread.run_sync(_copy_out, machine, file, nodes):
-            copy = Copy(place_elsewhere, time.time(), machine.backup_every_s)
+            copy = Copy(place_elsewhere, await journal_time(journal), machine.backup_every_s)
             await journal.offer(copy_offer(copy, machine.name))
 
     try:
         roster.on_journal(folder, run)
     finally:  # also if a copy failed: that may go on for long
-        others = [each for each in saved(folder, machine) if each != file] if exists(file) else []
+        others = [each for each in _oldest_first(folder, machine) if each != file] if exists(file) else []
         for old in others[: max(len(others) + 1 - machine.backups_kept, 0)]:
             old.unlink()
     return file
@@ -111,7 +130,7 @@ def _copy_out(machine: Machine, file: Path, nodes: Sequence[str]) -> str:
     place = sftp.parse_place(machine.copy_to)
     check_elsewhere(place, nodes)
     place.upload(file)
-    place.delete_oldest(_pattern(machine), machine.backups_kept)
+    place.delete_oldest(_pattern(machine), machine.backups_kept, _by_age(machine))
     return machine.copy_to
 
 

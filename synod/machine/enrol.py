@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -12,6 +11,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from journal.client import Journal
+from journal.client.clock import journal_time
 from journal.client.join_tokens import signing_fingerprint
 from journal.errors import InvalidRequest, PermissionDenied, Unavailable
 from journal.model.servers import Server
@@ -49,7 +49,7 @@ async def create_machine_token(
     endpoints = tuple(member.endpoint for member in await journal.members())
     fingerprint, secret = await signing_fingerprint(journal), os.urandom(SECRET_BYTES)
     token = MachineToken(status.cluster, endpoints, tuple(roles), machines, fingerprint, secret)
-    until = int(time.time() + life_s)
+    until = int(await journal_time(journal) + life_s)
     kept = {
         each.digest: Token(each.role, "", (), until) for role in roles for each in token.join_tokens(role)
     }
@@ -142,7 +142,7 @@ async def _add_learner(folder: MachineFolder, journal: Journal) -> tuple[Machine
             await roster.note(
                 journal,
                 machine.name,
-                Server(here, machine.address, machine.backup_every_s, time.time()),
+                Server(here, machine.address, machine.backup_every_s, await journal_time(journal)),
             )
             return machine, {each.node: each.endpoint for each in members if each.node != here}
         if here is not None:

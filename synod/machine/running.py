@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 
 from cluster.access.admission import GRANTED, grant_key
 from journal.client import Journal
+from journal.client.clock import journal_time
 from journal.model.servers import Server
 from journal.offers import Delete, Offer, Put
 from journal.once import statuses
@@ -123,7 +124,9 @@ def look_after(folder: MachineFolder) -> tuple[NodeMember, ...]:
         is_member = any(member.node == machine.node for member in members)
         known = (await roster.servers(journal)).get(machine.name)
         if is_member and (known is None or known.node != machine.node):
-            server = Server(machine.node, machine.address, machine.backup_every_s, time.time())
+            server = Server(
+                machine.node, machine.address, machine.backup_every_s, await journal_time(journal)
+            )
             await roster.note(journal, machine.name, server)
         await encryption.publish(journal, machine)
         return await roster.settle_voters(journal)

@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+from collections.abc import Callable
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
@@ -34,11 +35,11 @@ class Place(NamedTuple):
             cwd=file.parent,
         )
 
-    def delete_oldest(self, pattern: str, keep: int) -> None:
-        """Delete the files that match a glob, but for the ``keep`` last by name."""
+    def delete_oldest(self, pattern: str, keep: int, age: Callable[[str], tuple[bool, str]]) -> None:
+        """Delete the files that match a glob, but for the ``keep`` last by the sort key ``age``."""
         listed = map(PurePosixPath, self._sftp(f"ls -1 {self.folder / pattern}"))
-        names = sorted(path.name for path in listed if path.match(pattern) and " " not in path.name)
-        if old := names[:-keep]:
+        names = [path.name for path in listed if path.match(pattern) and " " not in path.name]
+        if old := sorted(names, key=age)[:-keep]:
             self._sftp(*(f"rm {self.folder / name}" for name in old))
 
     def _sftp(self, *commands: str, cwd: Path | None = None) -> list[str]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from google.protobuf.message import Message
+lazy from cryptography import x509
 lazy from cryptography.hazmat.primitives import serialization
 
 from journal.connection import NotSent, NotTrusted
@@ -47,6 +48,10 @@ class NotJoined(JournalError):
     """Joining failed; the message gives the reason."""
 
 
+class ClocksDisagree(JournalError):
+    """A node has granted a certificate that is not valid by this machine's clock. It was not stored."""
+
+
 def join(
     folder: Path,
     token: JoinToken,
@@ -69,8 +74,7 @@ def join(
 
     def ask(endpoint: str) -> pb.Granted:
         context = _context(_fetch_ca(endpoint, token.fingerprint))
-        granted: pb.Granted = _call(endpoint, context, methods.JOIN, request)
-        return granted
+        return _if_valid(_call(endpoint, context, methods.JOIN, request), endpoint)
 
     granted = _try_endpoints(endpoints, ask, timeout_s, say)
     _write(folder, private, granted)
@@ -113,10 +117,23 @@ def renew(credentials: Credentials, endpoints: Sequence[str]) -> None:
     """Replace the key and certificate with new ones. Raises ``JournalError``."""
     private, public = new_key()
     request = pb.RenewRequest(public_key=public, certificate=_certificate_of(credentials))
-    granted = _try_endpoints(
-        endpoints, lambda endpoint: _ask(credentials, endpoint, methods.RENEW, request), CALL_S
-    )
-    _write(credentials.folder, private, granted)
+
+    def ask(endpoint: str) -> pb.Granted:
+        return _if_valid(_ask(credentials, endpoint, methods.RENEW, request), endpoint)
+
+    _write(credentials.folder, private, _try_endpoints(endpoints, ask, CALL_S))
+
+
+def _if_valid(granted: pb.Granted, endpoint: str) -> pb.Granted:
+    """Return ``granted``, or raise ``ClocksDisagree`` unless its whole chain is valid now."""
+    for certificate in x509.load_pem_x509_certificates(granted.certificate):
+        begins, ends = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+        if not begins.timestamp() <= time.time() <= ends.timestamp():
+            raise ClocksDisagree(
+                f"the certificate from {endpoint} is valid from {begins:%F %T} to {ends:%F %T} UTC, which is"
+                " not now, so it was not stored: check the clocks of this machine and of that node"
+            )
+    return granted
 
 
 def refresh(credentials: Credentials, endpoints: Sequence[str], *, is_due: bool = False) -> bool:
@@ -253,7 +270,7 @@ def _try_endpoints[T](
                 return ask(endpoint)
             except PermissionDenied:
                 raise
-            except (InvalidRequest, NotJoined, NotTrusted) as error:  # another node may accept it
+            except (InvalidRequest, NotJoined, NotTrusted, ClocksDisagree) as error:  # try another node
                 refused = error
             except NotLeader as error:
                 transient = error

@@ -19,6 +19,7 @@ from journal.errors import (
     Unavailable,
     VaultClosed,
 )
+from journal.model.clocks import Bounds, is_future, skew_text
 from journal.offers import Mutation, Offer, Put, Rejected, Verdict, pack_batch, pack_offer, prefix_range
 from journal.rpc import methods
 from journal.rpc.methods import Method
@@ -28,6 +29,7 @@ from journal.rpc.server.dispatch import Handler
 from journal.rpc.server.edge import Edge
 from journal.security.authority import Authority, new_serial
 from journal.security.identity import Identity, IdentityInvalid, Role, identity, is_node
+from journal.security.lifetime import serial_time
 from journal.security.policy import Caller
 from journal.security.records import (
     AUTHORITIES,
@@ -129,7 +131,9 @@ class IdentityService:
     def _must_renew(self, who: Identity, serial: int, authorities: Authorities) -> bool:
         """Return whether the caller must renew: its certificate is from an old CA or not in the journal."""
         is_node = who.role is Role.NODE
-        if is_node and not authorities.is_rotating:
+        # A revocation covers an unrecorded certificate only if its serial is from the past.
+        is_revocable = not is_future(serial_time(serial), self._node.journal_clock.bounds().latest)
+        if is_node and is_revocable and not authorities.is_rotating:
             return False  # the journal knows its members anyway
         value = self._read(issued_key(who.short))
         if value is None:
@@ -195,9 +199,8 @@ class IdentityService:
         )
         return self._granted("joined", caller, who, certificate, issued)
 
-    @staticmethod
-    def _check(token: Token, key_digest: str) -> None:
-        if why := token.why_not(key_digest, time.time()):
+    def _check(self, token: Token, key_digest: str) -> None:
+        if why := token.why_not(key_digest, self._now().latest):
             raise PermissionDenied(f"{why}. Create another with `synod token create {token.role}`")
 
     def _check_not_revoked(self, who: Identity, token: Token) -> None:
@@ -221,7 +224,7 @@ class IdentityService:
         """Issue a joining caller's certificate, valid for its token's hosts and its source address."""
         address = caller.address.rpartition(":")[0].strip("[]")
         hosts = hosts_for(who, token.hosts, address)
-        return self._registrar.grant(who, public_key, hosts, self._authorities(), above)
+        return self._registrar.grant(who, public_key, hosts, self._authorities(), above, self._now())
 
     # -- renewing -----------------------------------------------------------------------------
 
@@ -236,7 +239,7 @@ class IdentityService:
             raise PermissionDenied(f"the certificate of {who.short} was revoked")
         above = max(self._highest_serial(who), caller.serial)
         certificate, issued = self._registrar.grant(
-            who, request.public_key, hosts, self._authorities(), above
+            who, request.public_key, hosts, self._authorities(), above, self._now()
         )
         # The response may be lost, so record the CA of the presented certificate, not that of the new one.
         noted = issued._replace(authority=authority)
@@ -297,7 +300,7 @@ class IdentityService:
     async def _begin_rotation(self, authorities: Authorities, caller: Caller) -> None:
         """Create a new CA. Its key is on this node's disk before the journal refers to it."""
         old = self._registrar.signer(Role.OPERATOR, authorities)
-        new = Authority.new(self._node.config.cluster, before=old)
+        new = Authority.new(self._node.config.cluster, before=old, now=self._now().latest)
         self._registrar.keyring.add_authorities([new.pack()])
         both = Authorities((old.pem.decode(), new.pem.decode()))
         await self._put_authorities(both, f"{caller} rotates the authority")
@@ -308,9 +311,10 @@ class IdentityService:
         late = self._waits_for(authorities)
         if not authorities.signs:
             raise ChangeRefused(f"the new CA cannot issue certificates yet: waiting for {', '.join(late)}")
+        below = new_serial(self._now().latest)
         for start in range(0, len(late), _PAGE_KEYS):
             revoked = [
-                Put(revoked_key(who), pack_revoked(max(new_serial(), self._highest_serial_of(who) + 1)))
+                Put(revoked_key(who), pack_revoked(max(below, self._highest_serial_of(who) + 1)))
                 for who in late[start : start + _PAGE_KEYS]
             ]
             await self._offer("not renewed in time", *revoked)
@@ -350,10 +354,18 @@ class IdentityService:
             [member.node for member in self._node.newest_members],
             {who: read_issued(value) for who, value in self._all(ISSUED)},
             {who: revoked_below(value) for who, value in self._all(REVOKED)},
-            time.time(),
+            self._node.journal_clock.bounds().earliest,
         )
 
     # -- the journal --------------------------------------------------------------------------------
+
+    def _now(self) -> Bounds:
+        """Return the journal's time. Raises ``Unavailable`` if it is too uncertain to date a certificate."""
+        now = self._node.journal_clock.bounds()
+        if now.latest - now.earliest > self._registrar.life.total_seconds():
+            skew = skew_text(now.latest - now.earliest)
+            raise Unavailable(f"one node's clock is {skew} another's, and no majority shows which is right")
+        return now
 
     @property
     def _leads(self) -> bool:

@@ -25,6 +25,7 @@ def test_old_ca_is_removed_once_all_unexpired_and_unrevoked_identities_have_rene
         "agent/a": OLD,
         "agent/gone": OLD._replace(expires_s=50),
         "agent/taken": OLD,
+        "agent/of-the-old-cluster": OLD._replace(before_restore=True),
         "api/b": NEW,
     }
     assert waiting(second, issued, {"agent/taken": 11}) == ["agent/a"]

@@ -27,7 +27,7 @@ def test_a_node_enforces_roles_and_tells_who_did_what(tmp_path: Path, synod: Syn
         _made(tmp_path, authority, "reader", "bob"),
     )
     with pytest.MonkeyPatch.context() as patch:  # made long ago; and it has no key to sign another
-        patch.setattr("journal.security.authority.new_serial", lambda: 1)
+        patch.setattr("journal.security.authority.new_serial", lambda _now: 1)
         node = _made(tmp_path, authority, "node", "1")
     start = f"-m synod node --node 1 --dir {tmp_path}/data --listen {endpoint} --cluster test --create"
     told = f" --members 1={endpoint} --identity {node} --election-timeout-ms 300 --heartbeat-interval-ms 50"
