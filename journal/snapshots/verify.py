@@ -18,7 +18,6 @@ import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import field
 from hashlib import sha256
-from itertools import islice
 from pathlib import Path
 from struct import Struct
 
@@ -35,6 +34,7 @@ from journal.space.slots import CHAIN_START
 from journal.space.spans import StoredIndex
 from journal.space.unstored import present, settled_state
 from journal.storage import Storage, records
+from journal.storage.batches import in_batches
 from journal.storage.identity import read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import family_end, number_key, number_of, verify_checksum
@@ -153,8 +153,7 @@ async def verify_file(path: Path, on_progress: OnProgress = lambda _text: None) 
                     "chain": header.chain.hex(),
                     "time_ms": header.time_ms,
                 }
-                unread = reader.records()
-                while batch := list(islice(unread, _BATCH)):
+                for batch in in_batches(reader.records(), _BATCH):
                     await storage.write(batch, sync=False)
             report.checked.append("blocks, count and overall checksum")
             state = _verify_records(storage, report, set(FAMILIES))

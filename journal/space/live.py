@@ -57,8 +57,8 @@ REINDEX_BYTES_MAX: Final = 4 * 1024 * 1024
 """The records (``REINDEX_ROWS_MAX``), and their bytes, that one step of reindexing reads."""
 REINDEX_ROWS_PER_DELETION: Final = 4
 """A slot reindexes this many records for each key that it deletes, to keep up with any load."""
-WEIGHTS_MAX: Final = 65_536
-"""The large deleted values that are remembered until their spans are reindexed."""
+WEIGHTS_BYTES_MAX: Final = 8 * 1024 * 1024
+"""The memory for the keys of large deleted values, which are remembered until their spans are reindexed."""
 PART_SPANS: Final = 32
 """The spans that one part of a read may pass, beyond those that its keys should fill."""
 SORTED_TOGETHER: Final = 16 * ROWS_TOGETHER
@@ -87,6 +87,7 @@ class LiveKeys:
         """The keys that a half-folded slot creates or deletes, sorted. Reads must still see the latter."""
         self._weights: dict[bytes, int] = {}
         """For keys in unlisted spans, what their deleted values added to ``Span.dead``."""
+        self._weights_bytes = 0
         self._changes = 0
         """The keys changed so far, the unit of ``REPLAY_KEYS_MAX``."""
         self._unsaved: OrderedDict[Span, tuple[int, int, int]] = OrderedDict()
@@ -319,8 +320,10 @@ class LiveKeys:
     def _weigh(self, span: Span, key: bytes, weight: int) -> None:
         span.dead += weight
         if span.keys is None:
-            if len(self._weights) >= WEIGHTS_MAX:
-                self._weights.clear()
+            if self._weights_bytes >= WEIGHTS_BYTES_MAX:
+                self._weights, self._weights_bytes = {}, 0
+            if key not in self._weights:
+                self._weights_bytes += len(key) + 2 * spans.KEY_OVERHEAD_BYTES
             self._weights[key] = self._weights.get(key, 0) + weight
 
     # -- reindexing ----------------------------------------------------------------
@@ -336,6 +339,7 @@ class LiveKeys:
         span = next(iter(self._to_reindex))
         rows, end = self._read(span.start, span.end, min(rows_max, REINDEX_ROWS_MAX))
         weights = {key: self._weights.pop(key) for key, _record in rows if key in self._weights}
+        self._weights_bytes -= sum(map(len, weights)) + 2 * spans.KEY_OVERHEAD_BYTES * len(weights)
         pieces = spans.reindexed(span, rows, end, weights, self._listed_bytes / LISTED_BYTES_MAX)
         records = dict(rows)
         for key in (key for piece in pieces for key in piece.keys or ()):

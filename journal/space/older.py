@@ -175,7 +175,7 @@ class OlderVersions:
                 for change in commit.changes
                 if change.value is not None
             }
-            self._add_to_cache(outcome_key, len(entry), values)
+            self._add_to_cache(outcome_key, len(entry) + len(outcome), values)  # which has computed values
         value = values.get((key, revision))
         if value is None:
             raise RecordDamaged(outcome_key, f"according to it, revision {revision} did not write {key!r}")

@@ -1,9 +1,12 @@
 """A node's buffers and tables take about the memory that their limits say, however small their items are."""
 
+import msgpack
 import pytest
 
 from journal.limits import Limits
-from journal.offers import Offer, Put, Reason, Rejected
+from journal.offers import Adjust, Offer, Put, Reason, Rejected
+from journal.space import Space, live
+from journal.space.fold import MISSING
 from journal.space.sessions import Sessions
 from journal.storage.batches import BATCH_BYTES, in_batches
 from journal.types import Revision
@@ -48,3 +51,22 @@ def test_sessions_keep_rejections_in_about_the_bytes_that_they_count(step):
 def test_batch_of_records_ends_at_its_count_or_its_bytes():
     small, long_key = (b"k", b"v"), (bytes(BATCH_BYTES // 2), b"")
     assert [*map(len, in_batches([*[small] * 4, *[long_key] * 5], 3))] == [3, 3, 2, 1]
+
+
+def test_index_remembers_large_deletions_within_a_limit_in_bytes(monkeypatch):
+    monkeypatch.setattr(live, "WEIGHTS_BYTES_MAX", 20_000)
+    index = Space(MISSING).versions.live
+    for number in range(100):
+        index._weigh(index.span_of(b""), (b"%d" % number).ljust(4_000), 1)
+    assert 0 < sum(map(len, index._weights)) < 25_000
+
+
+async def test_cache_of_older_versions_counts_computed_values(autojump_clock):
+    async with running(1) as cluster:
+        node = await cluster.leader()
+        await submit(node, Offer((Put(b"k", msgpack.packb({"rest": bytes(100_000)})),)))
+        for _ in range(3):
+            await submit(node, Offer((Adjust(b"k", {"n": 1}, {}, {}),)))
+        await cluster.until(lambda: node.space.versions.flushed_revision == node.space.revision)
+        assert node.space.get(b"k", node.space.revision - 1)
+        assert node.space.versions._older._cache_bytes > 100_000
