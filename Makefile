@@ -179,6 +179,11 @@ soak: MINUTES = 20
 soak: $(STAMP) ## Churn tasks, deployments, messages and secrets on a small disk; all must level off: MINUTES=20
 	@$(BIN)/python -m tests.soak --minutes $(MINUTES) $(ARGS)
 
+.PHONY: stress
+stress: MINUTES = 15
+stress: $(STAMP) ## An application misbehaves on 5 GB and ten million keys; no leader or lease may be lost: MINUTES=15
+	@$(BIN)/python -m scripts.bench.stress --minutes $(MINUTES) $(ARGS)
+
 ##@ Compare scheduling policies
 
 .PHONY: replay
