@@ -41,9 +41,9 @@ class _Arrival:
 
 
 class Arrivals:
-    """One node's validation queue. ``take`` receives each valid batch with its party, and may raise."""
+    """One node's validation queue. ``take`` receives each valid batch with its caller, and may raise."""
 
-    def __init__(self, limits: Limits, take: Callable[[RawBatch, Reply, Party], None]) -> None:
+    def __init__(self, limits: Limits, take: Callable[[RawBatch, Reply, Caller | None], None]) -> None:
         self.judge: Authorizer | None = None
         """Checks that a caller may submit its offers. If None, all offers are allowed."""
         self._limits = limits
@@ -76,7 +76,7 @@ class Arrivals:
         self.work_done += batch.work % UNKNOWN
         if caller is not None and self.judge is not None:
             self.judge(caller, batch.client, batch.offers)
-        self._take(batch, reply, party_of(batch.client, caller))
+        self._take(batch, reply, caller)
 
     def work(self) -> None:
         """Validate queued batches until ``arrivals_work_max``, the budget of one loop iteration, is spent."""
@@ -102,7 +102,7 @@ class Arrivals:
                 arrival.reply(result)
                 continue
             try:
-                self._take(result, arrival.reply, party_of(result.client, arrival.caller))
+                self._take(result, arrival.reply, arrival.caller)
             except JournalError as error:
                 arrival.reply(error)
         if not waiting.count:

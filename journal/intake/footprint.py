@@ -286,7 +286,8 @@ def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, l
 
 
 def stand_in(offer: Sequence[Any], limit: str) -> RawOffer:
-    """Return the always-rejected offer that is proposed in place of one that exceeds ``limit``."""
+    """Return the always-rejected offer that is proposed in place of one that exceeds ``limit``: a name,
+    and perhaps a colon and an explanation."""
     expect = ((_STAND_IN + limit.encode(), INT64_MAX),)
     return with_parts(EMPTY_OFFER, {SEQUENCE: offer[SEQUENCE], LABEL: offer[LABEL], EXPECT: expect})
 
@@ -294,6 +295,6 @@ def stand_in(offer: Sequence[Any], limit: str) -> RawOffer:
 def explained(verdict: Rejected) -> Rejected:
     """If ``verdict`` rejects a ``stand_in`` offer, return a rejection that names the exceeded limit."""
     if verdict.reason is Reason.EXPECT and verdict.key.startswith(_STAND_IN):
-        limit = verdict.key.removeprefix(_STAND_IN).decode(errors="replace")
-        return Rejected(Reason.LIMIT, "mutations", field=limit)
+        limit, _colon, why = verdict.key.removeprefix(_STAND_IN).decode(errors="replace").partition(": ")
+        return Rejected(Reason.LIMIT, "mutations", actual=why or None, field=limit)
     return verdict

@@ -69,6 +69,7 @@ class NodeLoop:
         self.parts = parts
         """The node's components, exposed for tests and the simulator."""
         self.tails = parts.tails
+        self.quotas = parts.quotas
         self.links = links
         self._links_due_at = -inf
         self._clock = parts.env.clock
@@ -352,6 +353,8 @@ class NodeLoop:
             return
         self._maintenance.propose_compaction(now, self._compact_as_due, may_propose=not self._stopping)
         self._maintenance.advance(now)
+        if self.quotas.tick(now):
+            self._has_new_work = True
 
     def _compare_clocks(self) -> None:
         if bounds := self.journal_clock.compare(self._core.membership.voter_ids, self.links()):

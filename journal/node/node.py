@@ -30,7 +30,7 @@ from journal.errors import (
 from journal.intake.admission import Reply
 from journal.intake.arrivals import Arrivals, Authorizer
 from journal.intake.footprint import explained
-from journal.intake.parties import Party
+from journal.intake.parties import party_of
 from journal.intake.read_barriers import ReadReply
 from journal.model.witness import Witness, check_mark
 from journal.node.config import Environment
@@ -275,7 +275,7 @@ class Node(NodeLoop):
         if self._arrivals:
             self.wake()
 
-    def _admit(self, batch: RawBatch, reply: Reply, party: Party) -> None:
+    def _admit(self, batch: RawBatch, reply: Reply, caller: Caller | None) -> None:
         """Admit a validated batch. Raises as ``submit`` does."""
         if not self._leader_state.leads or self._stopping:
             raise self._leader_state.leader_error()
@@ -283,12 +283,13 @@ class Node(NodeLoop):
         if (refusal := self._disk_space.refusal(batch, self._clock.now())) is not None:
             raise refusal
         check_not_paused(self.space, batch)
-        if batch.base > self.space.revision:
-            self._submit_after_barrier(batch, reply, party)
+        # An application's usage is known only once the entries of earlier leaders are folded.
+        if batch.base > self.space.revision or (self._leases.is_taking_over and caller and caller.grant):
+            self._submit_after_barrier(batch, reply, caller)
         else:
-            self._enqueue(batch, reply, party)
+            self._charge(batch, reply, caller)
 
-    def _submit_after_barrier(self, batch: RawBatch, reply: Reply, party: Party) -> None:
+    def _submit_after_barrier(self, batch: RawBatch, reply: Reply, caller: Caller | None) -> None:
         """Admit a batch whose client has seen a later revision (``base``) than this node, after a read
         barrier. If ``base`` is still ahead then, refuse it: it comes from a recreated or restored cluster,
         which may have decided the offer already. Later commits here would hide that."""
@@ -302,14 +303,20 @@ class Node(NodeLoop):
                 reply(self._leader_state.leader_error())
             else:
                 try:
-                    self._enqueue(batch, reply, party)
+                    self._charge(batch, reply, caller)
                 except JournalError as error:
                     reply(error)
 
         self.read_barrier(folded)
 
-    def _enqueue(self, batch: RawBatch, reply: Reply, party: Party) -> None:
-        self._admission.submit(batch, reply, party=party)
+    def _charge(self, batch: RawBatch, reply: Reply, caller: Caller | None) -> None:
+        if caller is not None and self.quotas.applies_to(batch, caller):
+            self.quotas.admit(batch, reply, caller, self._enqueue)
+        else:
+            self._enqueue(batch, reply, caller)
+
+    def _enqueue(self, batch: RawBatch, reply: Reply, caller: Caller | None) -> None:
+        self._admission.submit(batch, reply, party=party_of(batch.client, caller))
         wait_s = self._wait_s(self._clock.now())
         if wait_s == 0:
             self.wake()

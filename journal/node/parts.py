@@ -7,6 +7,8 @@ from journal.intake.admission import Admission
 from journal.intake.entry_check import EntryValidator
 from journal.intake.pace import BatchingPolicy
 from journal.intake.read_barriers import ReadBarriers
+from journal.node.applications.quotas import Quotas
+from journal.node.applications.roster import Roster
 from journal.node.clock import JournalClock
 from journal.node.config import Environment
 from journal.node.disk import snapshots, writer
@@ -64,6 +66,7 @@ class Parts:
     pace: BatchingPolicy
     folding: Folding
     leases: LeaseKeeper
+    quotas: Quotas
     floor: FloorKeeper
     members: MembershipManager
     forwarder: Forwarder
@@ -133,6 +136,7 @@ def build(
     )
     history = AutoCompactor(env, space, admission)
     disk_space = DiskSpace(env, care, core, space, leader_state, writes, history, host.catch_up, disk_free)
+    roster = Roster(config.cluster, space, tails)
     return Parts(
         env=env,
         log_store=log,
@@ -151,7 +155,8 @@ def build(
         admission=admission,
         pace=BatchingPolicy(slots_max=config.pipeline_slots_max, full_bytes=limits.batch_bytes_max // 2),
         folding=folding,
-        leases=LeaseKeeper(env, core, space, leader_state, admission),
+        leases=LeaseKeeper(env, core, space, leader_state, admission, roster.is_revoked),
+        quotas=Quotas(env, space, roster, folding, disk_space, history, care.notice),
         floor=FloorKeeper(space, leader_state, admission, limits),
         members=MembershipManager(env, core, leader_state, node.command),
         forwarder=Forwarder(env, core, space, leader_state, run),

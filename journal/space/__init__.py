@@ -6,6 +6,7 @@
 * ``moves``: large old values, which reach the history after their slot.
 * ``passes``: the hot loops of readers that catch up.
 * ``slots``, ``sessions``, ``leases``, ``recent``: the other state that deterministic decisions depend on.
+* ``sizes``: the stored bytes under applications' prefixes.
 * ``scan``: paginated range reads. ``live``, ``spans``: the index with which they skip deleted keys.
 """
 

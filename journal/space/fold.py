@@ -47,6 +47,7 @@ from journal.space.recent import RecentKeys
 from journal.space.record import PAYLOAD, VERSION
 from journal.space.scan import read_page
 from journal.space.sessions import Session, Sessions
+from journal.space.sizes import PrefixSizes
 from journal.space.slots import CHAIN_START, Slots, chain_link, chain_link_in_steps, packed
 from journal.space.versions import SlotChanges, Superseded, Versions, public_record
 from journal.space.view import Overlay
@@ -172,6 +173,7 @@ class Space:
         )
         self._sessions = Sessions()
         self.lease_table = LeaseTable()
+        self.sizes = PrefixSizes()
         self._is_broken = False
         self.conditions = Conditions(self.versions, self._recent)
         self.changed = ChangedKeys()
@@ -322,6 +324,8 @@ class Space:
             yield len(body) // (8 * VALUE_BYTES)
         if changed:
             yield from self.versions.live.fold(changed, superseded, before, moves.values())
+        if changed and self.sizes.by_prefix:
+            yield from self.sizes.fold(changed, superseded, before, moves.values())
         floor = self.slots.floor(self._log_reach_bytes)
         changes = SlotChanges(slot, revision, changed, superseded, outcome, moves)
         yield from self.versions.commit(

@@ -8,8 +8,10 @@ knows what the end of a lease will cost. No verdict depends on these sizes: rele
 nor update them, and their values are counted only once they are written again.
 """
 
+from collections import Counter
 from typing import Final
 
+from journal.security.identity import first_owned_lease
 from journal.storage import Write
 from journal.storage.records import BINDING, LEASE, NUMBER, number_key, with_checksum
 from journal.util.dicts import shrink
@@ -51,9 +53,13 @@ class LeaseTable:
         """The total number of keys bound to leases."""
         self.key_bytes = self.value_bytes = 0
         """The sums of all leases' fields."""
+        self.leases_by_owner = Counter[int]()
+        self.bindings_by_owner = Counter[int]()
+        """The numbers of leases and of their keys, by ``first_owned_lease``."""
 
     def grant(self, lease: int, ttl_ms: int, revision: int, writes: list[Write]) -> None:
         self.leases[lease] = Lease(ttl_ms, revision)
+        _add(self.leases_by_owner, lease, 1)
         key = number_key(LEASE, lease)
         writes.append((key, with_checksum(key, NUMBER.pack(ttl_ms) + NUMBER.pack(revision))))
 
@@ -63,6 +69,7 @@ class LeaseTable:
         assert not gone.keys, (lease, gone)
         self.value_bytes -= gone.value_bytes
         shrink(self.leases)
+        _add(self.leases_by_owner, lease, -1)
         writes.append((number_key(LEASE, lease), None))
 
     def rebind(self, key: bytes, old: int, new: int, writes: list[Write]) -> None:
@@ -72,12 +79,14 @@ class LeaseTable:
             self.leases[old].key_bytes -= len(key)
             self.key_bytes -= len(key)
             self.bindings -= 1
+            _add(self.bindings_by_owner, old, -1)
             writes.append((binding_key(old, key), None))
         if new:
             self.leases[new].keys.add(key)
             self.leases[new].key_bytes += len(key)
             self.key_bytes += len(key)
             self.bindings += 1
+            _add(self.bindings_by_owner, new, 1)
             record = binding_key(new, key)
             writes.append((record, with_checksum(record, b"")))
 
@@ -96,10 +105,12 @@ class LeaseTable:
 
     def restore_lease(self, lease: int, payload: bytes) -> None:
         self.leases[lease] = Lease(NUMBER.unpack_from(payload)[0], NUMBER.unpack_from(payload, 8)[0])
+        _add(self.leases_by_owner, lease, 1)
 
     def restore_binding(self, record: bytes, payload: bytes) -> None:
         lease = NUMBER.unpack_from(record, 1)[0]
         self.leases[lease].keys.add(record[9:])
+        _add(self.bindings_by_owner, lease, 1)
         self.leases[lease].key_bytes += len(record) - 9
         self.key_bytes += len(record) - 9
         self.bindings += 1
@@ -113,6 +124,7 @@ class LeaseOverlay(LeaseTable):
     def __init__(self, table: LeaseTable) -> None:
         self.leases = table.leases
         self.bindings, self.key_bytes, self.value_bytes = table.bindings, table.key_bytes, table.value_bytes
+        self.leases_by_owner, self.bindings_by_owner = Counter(), Counter()  # only this slot's changes
         self._table = table
         self._copies: dict[int, tuple[Lease, Lease]] = {}
         """By id, for leases whose keys have changed: (the lease in the table, its copy here)."""
@@ -142,6 +154,10 @@ class LeaseOverlay(LeaseTable):
                 original.value_bytes = copy.value_bytes
                 self.leases[lease] = original
         self._table.leases, self._table.bindings = self.leases, self.bindings
+        for owner, more in self.leases_by_owner.items():
+            _add(self._table.leases_by_owner, owner, more)
+        for owner, more in self.bindings_by_owner.items():
+            _add(self._table.bindings_by_owner, owner, more)
         self._table.key_bytes, self._table.value_bytes = self.key_bytes, self.value_bytes
 
     def _copy(self, lease: int) -> None:
@@ -156,6 +172,13 @@ class LeaseOverlay(LeaseTable):
     def _begin(self) -> None:
         if self.leases is self._table.leases:
             self.leases = dict(self.leases)
+
+
+def _add(by_owner: Counter[int], lease: int, more: int) -> None:
+    if owner := first_owned_lease(lease):
+        by_owner[owner] += more
+        if not by_owner[owner]:
+            del by_owner[owner]
 
 
 def binding_key(lease: int, key: bytes) -> bytes:

@@ -28,7 +28,7 @@ class LeaseKeeper:
         space: Space,
         leader_state: LeaderState,
         admission: Admission,
-        is_revoked: IsRevoked = lambda _lease, _revision: False,
+        is_revoked: IsRevoked,
     ) -> None:
         self._leases = LeaseClock(env.config.limits.lease_looks_max, is_revoked)
         self._is_revoked = is_revoked

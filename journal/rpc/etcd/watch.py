@@ -13,7 +13,7 @@ from functools import partial
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from journal.errors import PermissionDenied, RevisionCompacted
+from journal.errors import Overloaded, PermissionDenied, QuotaExceeded, RevisionCompacted
 from journal.node.fold.tails import TailChunk
 from journal.node.fold.watches import Watch
 from journal.rpc.call import CallFailed
@@ -167,14 +167,13 @@ class _Stream:
         if self._backend.node.is_fold_deferred:  # or "now" would be before writes that this node has learned
             await self._backend.current(linearizable=False)
         view = self._backend.view()
-        spec = WatchSpec.of(request, view.revision)
-        if why := self._refusal(request, spec):
+        spec, compacted = WatchSpec.of(request, view.revision), view.compacted()
+        if why := self._refusal(request, spec) or self._take_quota():
             await self._send(
                 pb.WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=why)
             )
             return
         watch_id = request.watch_id or self._new_id()
-        compacted = view.compacted()
         after = Revision(min(max(spec.first - 1, 0), view.revision))
         watch = self._hub.watch(spec.interest, partial(self._mark_behind, watch_id), after, [spec.span])
         self._watchers[watch_id] = _Watcher(spec, watch, Cursor(), request.progress_notify)
@@ -202,6 +201,15 @@ class _Stream:
             return f"synod: this node has {WATCHES_MAX} watches, which is its limit"
         return ""
 
+    def _take_quota(self) -> str:
+        """Count a new watch against its application's quota, or return why it cannot be."""
+        try:
+            self._backend.node.quotas.open_tail(self._conversation.caller)
+        except (QuotaExceeded, Overloaded) as error:
+            self._edge.refused(error)
+            return f"synod: {error}"
+        return ""
+
     def _new_id(self) -> int:
         while self._next_id in self._watchers:
             self._next_id += 1
@@ -225,6 +233,7 @@ class _Stream:
             heapify(self._catch_up_queue)
         self._catching_up.discard(watch_id)
         self._watches.count -= 1
+        self._backend.node.quotas.close_tail(self._conversation.caller)
 
     # -- events and progress ----------------------------------------------------------------------
 

@@ -3,7 +3,8 @@
 A connection over the limit is not closed at once: it may be a peer's, and its client would not learn why. It
 waits in a small overflow pool, from which newer ones evict it. On its first call it replaces an idle
 connection, or takes capacity reserved for peers or operators; failing that, the call is rejected with the
-limit's name. So leaked connections lock nobody out, and busy ones lock out only other clients.
+limit's name. So leaked connections lock nobody out, and busy ones lock out only other clients. Applications
+together get only a part of the clients' connections.
 """
 
 import asyncio
@@ -19,6 +20,8 @@ from journal.util.open_files import ConnectionPool, allowed
 LIMIT = "direct_connections_max"
 CLIENTS_SHARE = 0.4
 """Clients' fraction of the process's connection budget (``journal.util.open_files``)."""
+APPLICATIONS_DIVISOR = 2
+"""Applications together may have 1/N of the clients' connections."""
 OVERFLOW_MAX, OVERFLOW_SHARE = 128, 1 / 16
 PEERS_MAX, PEERS_SHARE = 64, 1 / 16
 OPERATORS_MAX, OPERATORS_SHARE = 64, 1 / 32
@@ -84,6 +87,10 @@ class Connections:
 
     def __init__(self, clients_max: int) -> None:
         self._clients = ConnectionPool(partial(allowed, clients_max, CLIENTS_SHARE), _evict, _is_idle)
+        self._applications = ConnectionPool(
+            lambda: max(1, self.clients_max // APPLICATIONS_DIVISOR), _evict, _is_idle
+        )
+        """These are in ``_clients`` too."""
         self._peers = ConnectionPool(partial(allowed, PEERS_MAX, PEERS_SHARE), _evict, _is_idle)
         self._operators = ConnectionPool(partial(allowed, OPERATORS_MAX, OPERATORS_SHARE), _evict, _is_idle)
         self.overflow = ConnectionPool(partial(allowed, OVERFLOW_MAX, OVERFLOW_SHARE), _evict)
@@ -95,12 +102,15 @@ class Connections:
 
     def opened(self, connection: ServedConnection) -> bool:
         """Count a new connection; return whether it is within the limit."""
-        is_within = not self._clients.is_full
+        is_application = connection.caller.grant is not None
+        is_within = not (self._clients.is_full or (is_application and self._applications.is_full))
+        if is_within and is_application:
+            self._applications.admit(connection)
         (self._clients if is_within else self.overflow).admit(connection)
         return is_within
 
     def closed(self, connection: ServedConnection) -> None:
-        for pool in (self._clients, self._peers, self._operators, self.overflow):
+        for pool in (self._clients, self._applications, self._peers, self._operators, self.overflow):
             pool.discard(connection)
 
     def admit(self, call: Call, *, is_of_peers: bool) -> bool:
@@ -108,6 +118,7 @@ class Connections:
         connection = cast(ServedConnection, call.connection)
         if connection not in self.overflow:
             self._clients.touch(connection)
+            self._applications.touch(connection)
             return True
         role = call.caller.identity.role if call.caller.identity is not None else None
         pools = [self._clients]
@@ -115,7 +126,10 @@ class Connections:
             pools.insert(0, self._peers)
         elif role is Role.OPERATOR:
             pools.append(self._operators)
+        elif role is Role.APP and not self._applications.admit(connection):
+            return False
         if not any(pool.admit(connection) for pool in pools):
+            self._applications.discard(connection)
             return False
         self.overflow.discard(connection)
         return True

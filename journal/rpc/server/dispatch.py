@@ -149,6 +149,8 @@ class Dispatcher:
         self._plaintext: set[ServedConnection] = set()  # those served without TLS
         edge.unsent_bytes = self._unsent_bytes
         self._calls: set[Call] = set()  # in progress, including those that the client has abandoned
+        self._applications_calls: set[Call] = set()  # a part of those
+        self._applications_calls_max = max(1, edge.limits.direct_calls_max // 3)
         self._waiting = 0  # calls that a client is waiting for
         self._is_closing = False
         self._expiry: asyncio.TimerHandle | None = None
@@ -298,6 +300,14 @@ class Dispatcher:
             _has_priority(call) and self._waiting <= 2 * limit
         ):
             self._fail(call, Overloaded("direct_calls_max", limit, RETRY_AFTER_MS))
+        elif (
+            len(self._applications_calls) >= self._applications_calls_max
+            and call.caller.grant
+            and not _has_priority(call)
+        ):
+            self._fail(
+                call, Overloaded("application_calls_max", self._applications_calls_max, RETRY_AFTER_MS)
+            )
         elif begin is not None:
             begin(call)
 
@@ -527,11 +537,14 @@ class Dispatcher:
 
     def _start_task(self, call: Call, work: Callable[[], Awaitable[None]]) -> None:
         self._calls.add(call)
+        if call.caller.grant:
+            self._applications_calls.add(call)
         call.work = self._edge.loop.create_task(self._run(call, work))
         call.work.add_done_callback(partial(self._end_task, call))
 
     def _end_task(self, call: Call, _work: object) -> None:
         self._calls.discard(call)
+        self._applications_calls.discard(call)
         if self._request_bytes:
             self._release_request(call)
         # A cancelled task keeps its handler's frames, which refer to the call. In a cycle, their responses

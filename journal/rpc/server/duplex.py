@@ -51,11 +51,11 @@ class Duplex[Reply]:
 
     async def run(self) -> None:
         """Serve the stream until the client closes it, or raise the error that ends it."""
-        self._edge.opened_stream()
+        self._edge.opened_stream(self._context.caller)
         try:
             await self.run_uncounted()
         finally:
-            self._edge.closed_stream()
+            self._edge.closed_stream(self._context.caller)
 
     async def run_uncounted(self) -> None:
         """Like ``run``, for a stream that has its own limit instead of ``submit_streams_max``."""

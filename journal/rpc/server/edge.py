@@ -72,7 +72,7 @@ class EdgeLimits:
     streams_per_connection_max: int = 1_024
     """Calls that one TCP connection may have open, at either port; more wait at the client."""
     submit_streams_max: int = 4_096
-    """Submit and LeaseKeepAlive streams of all clients together."""
+    """Submit and LeaseKeepAlive streams of all clients together. Applications may have half."""
     stream_requests_max: int = 1_024
     """Requests of one stream that are in flight or whose replies are not yet read by the
     client; at the limit, the node stops reading the stream."""
@@ -87,9 +87,11 @@ class EdgeLimits:
     """Total size of the keys and values in one Get."""
     direct_connections_max: int = 10_000
     """Connections to ``--listen`` and ``--direct-listen`` together. A further one replaces an idle one; if
-    all are busy its calls are refused. Peers and operators have reserved capacity."""
+    all are busy its calls are refused. Peers and operators have reserved capacity, and applications may have
+    half."""
     direct_calls_max: int = 49_152
-    """Open calls on all connections, including abandoned calls that the node still works on."""
+    """Open calls on all connections, including abandoned calls that the node still works on.
+    Applications may have a third."""
     direct_request_bytes_max: int = 64 * 1024 * 1024
     """Partly received requests on all connections."""
     open_request_bytes_max: int = 64 * 1024 * 1024
@@ -157,7 +159,7 @@ class Edge:
             for share in (self.shares.current, self.shares.catch_up)
         }
         """Separate, so that readers that keep up do not wait for lagging ones whose clients have stalled."""
-        self.streams = 0
+        self.streams = self._applications_streams = 0
         self.unsent_offers = 0
         self.unsent_bytes: Callable[[], int] = lambda: 0
         """Returns the bytes of responses and stream messages buffered on all connections."""
@@ -218,14 +220,19 @@ class Edge:
         """Send the initial metadata, extended by ``more``, which tells the client that it may write."""
         await context.send_initial_metadata(((methods.MD_NODE, str(self.node.config.node)), *more))
 
-    def opened_stream(self) -> None:
+    def opened_stream(self, caller: Caller) -> None:
         """Count a new stream against ``submit_streams_max``. Raises ``Overloaded``."""
         if self.streams >= self.limits.submit_streams_max:
             raise Overloaded("submit_streams_max", self.limits.submit_streams_max, 1_000)
+        if caller.grant:
+            if self._applications_streams >= (shared_max := max(1, self.limits.submit_streams_max // 2)):
+                raise Overloaded("application_streams_max", shared_max, 1_000)
+            self._applications_streams += 1
         self.streams += 1
 
-    def closed_stream(self) -> None:
+    def closed_stream(self, caller: Caller) -> None:
         self.streams -= 1
+        self._applications_streams -= caller.grant is not None
 
     def close(self) -> None:
         """End all streams with ``Unavailable``. Idempotent."""

@@ -102,7 +102,8 @@ class Tails:
         try:
             self._filters.take(writer.caller, size := _filter_bytes(wanted))
             try:
-                await self._run(request, wanted, writer)
+                with self._edge.node.quotas.tail(writer.caller):
+                    await self._run(request, wanted, writer)
             finally:
                 self._filters.release(writer.caller, size)
         finally:

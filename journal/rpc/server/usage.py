@@ -16,7 +16,12 @@ class UsageService:
 
     async def usage(self, _request: admin_pb2.UsageRequest, _caller: Caller) -> admin_pb2.UsageReply:
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
-        return admin_pb2.UsageReply()
+        reply = admin_pb2.UsageReply()
+        for usage in self._edge.node.quotas.usages():
+            amounts = usage._asdict()
+            limits = {f"{resource}_max": limit for resource, limit in amounts.pop("quota")._asdict().items()}
+            reply.applications.add(**amounts, **limits)
+        return reply
 
     async def leases(self, request: admin_pb2.LeasesRequest, _caller: Caller) -> admin_pb2.LeasesReply:
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)

@@ -2,7 +2,9 @@
 
 import grpc
 import grpc.aio
+import pytest
 
+from journal.errors import Unavailable
 from journal.rpc import bridge, channels, methods
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
@@ -10,6 +12,7 @@ from journal.rpc.server.generic import HEALTH_WATCH
 from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
+from journal.security.grants import grant_of
 from tests.journal.rpc.harness import CLUSTER, guest, on_both, served
 from tests.journal.rpc.secure import made
 from tests.support.journal.dispatcher import SUBMIT, connections_of
@@ -79,6 +82,46 @@ def test_peers_and_operators_have_reserved_connections(tmp_path):
             assert "direct_connections_max=1" in (await refused(late, methods.SUBMIT_ONCE, SUBMIT)).details()
             assert not any(watch.done() for watch in watches)
             await close(busy, late, operator, peer)
+
+    run()
+
+
+async def open_submit_stream(open_channel):
+    """Return an accepted stream, or the text of its refusal."""
+
+    async def begin():
+        stream = open_channel.stream_stream(methods.SUBMIT.path)()
+        is_accepted = methods.MD_NODE in dict(tuple(await stream.initial_metadata()))
+        return stream if is_accepted else await stream.details()
+
+    return await bridge.host().run(begin)
+
+
+@pytest.mark.parametrize(
+    ("limits", "refusal"),
+    [
+        (EdgeLimits(direct_connections_max=2), "direct_connections_max=2"),
+        (EdgeLimits(direct_calls_max=3), "application_calls_max=1"),
+        (EdgeLimits(submit_streams_max=2), "application_streams_max=1"),
+    ],
+)
+def test_applications_leave_connections_calls_and_streams_to_the_cluster(tmp_path, limits, refusal):
+    authority = Authority.new(CLUSTER)
+    own = made(tmp_path / "own", authority, "node", "1")
+    identities = [made(tmp_path / name, authority, "app", name, grant=grant_of([b"a/"])) for name in "ab"]
+    identities.append(made(tmp_path / "agent", authority))
+
+    @guest
+    async def run():
+        async with served(edge=limits, access=Access(own, Tls.REQUIRE)) as here:
+            first, second, agent = (channel(here.endpoint, identity) for identity in identities)
+            streams = [await open_submit_stream(client) for client in (first, second, agent)]
+            assert [isinstance(stream, str) for stream in streams] == [False, True, False]
+            assert refusal in streams[1]
+            here.server.disconnect(lambda caller: str(caller) == "app/a", Unavailable("go away"))
+            await eventually(lambda: here.server.edge.streams == 1 and len(connections_of(here.server)) <= 2)
+            assert not isinstance(await open_submit_stream(second), str)
+            await close(first, second, agent)
 
     run()
 
