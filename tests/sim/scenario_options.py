@@ -9,6 +9,8 @@ DRAWN = ("lock", "quiet", "leases", "one_shots", "etcd", "long_folds", "queue", 
 SHARE, FLEET_SHARE = 0.2, 0.02
 """The probability that a run includes a given scenario of ``DRAWN``, and the probability that it consists
 only of ``fleet``: a power loss on all nodes, which clients' leases must survive."""
+GREEDY_SHARE = 0.04
+"""The probability that a run consists only of ``greedy``, whose checker needs a cluster without faults."""
 FLEET_BEFORE_S, FLEET_AFTER_S = 8.0, 25.0
 """Seconds before and after the power loss on all nodes, in the scenario that tests mass reconnection."""
 
@@ -19,6 +21,8 @@ def with_scenarios(options: Options, *, may_be_fleet: bool) -> Options:
     rng = random.Random(f"synod-sim/scenarios/{options.seed}")
     if rng.random() < FLEET_SHARE and may_be_fleet:
         return only_a_fleet(options)
+    if may_be_fleet and random.Random(f"synod-sim/greedy/{options.seed}").random() < GREEDY_SHARE:
+        return only_greedy(options)
     return replace(options, scenarios=",".join(name for name in DRAWN if rng.random() < SHARE))
 
 
@@ -32,6 +36,22 @@ def only_a_fleet(options: Options) -> Options:
         election_timeout_s=1.0,
         latency_s=options.latency_s,
         disk_s=options.disk_s,
+    )
+
+
+def only_greedy(options: Options) -> Options:
+    return type(options)(
+        seed=options.seed,
+        scenarios="greedy",
+        clients=0,
+        storm_s=12.0,
+        election_timeout_s=1.0,
+        latency_s=0.002,
+        disk_s=0.002,
+        window_slots=32,
+        pipeline_slots=options.pipeline_slots,
+        offers_inflight=256,
+        recent_bytes=300,
     )
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from math import inf
@@ -30,7 +31,9 @@ from journal.rpc.etcd.view import STEP_KEYS, View
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb import journal_pb2
 from journal.rpc.server.edge import Edge
-from journal.security.policy import Caller
+from journal.rpc.server.shares import SmallReads
+from journal.security.identity import Identity
+from journal.security.policy import NOBODY, Caller
 from journal.space.work import Steps
 
 RETRY_S: Final = 7.0
@@ -70,7 +73,8 @@ class Backend:
         self._long_reads_begun = 0
         self._huge_read = asyncio.Lock()
         self._buffer_space_lock = asyncio.Lock()
-        self._deferred_lock = asyncio.Lock()
+        self._small_reads = SmallReads(edge.loop, edge.read_in_share)
+        self._deferred_locks = defaultdict[Identity | None, asyncio.Lock](asyncio.Lock)
         self._stalled_bytes = 0
         """Bytes buffered for clients that have stopped reading. New responses do not wait for these."""
         # A restore starts the terms again, which Patroni accepts only under a new id.
@@ -138,6 +142,7 @@ class Backend:
         begin: Callable[[], Steps[T]],
         size: Callable[[], int] = lambda: 0,
         *,
+        caller: Caller = NOBODY,
         is_scan: bool = False,
     ) -> T:
         """Run the generator that ``begin`` makes to its end, yielding to the event loop between steps, and
@@ -161,7 +166,7 @@ class Backend:
         if is_scan:  # later steps are limited by ``LONG_READS_MAX``
             await self.edge.read_in_share(0, first_step)
         else:
-            first_step()
+            await self._small_reads.run(caller, first_step)
         if not results:
             try:
                 with self._counted_as_long():
@@ -225,8 +230,8 @@ class Backend:
         self, deferred: Offer, plain: Offer, caller: Caller, began: float
     ) -> int | Rejected:
         """Commit ``deferred``, an offer whose etcd compares the leader evaluates, or the ordinary ``plain``
-        if it is too large. These go one at a time, as each may hold up all other writes for one commit."""
-        async with self._deferred_lock:
+        if it is too large. An identity's go one at a time, as each may hold up other writes for one commit."""
+        async with self._deferred_locks[caller.identity]:
             self._check_deadline(began)
             with suppress(OfferInvalid):
                 return await self.commit(deferred, caller)

@@ -58,7 +58,7 @@ class Kv:
         view = await self._view_for(caller, is_local=is_local) if is_current else backend.view()
         while True:
             try:
-                plan, action = await backend.run(partial(_planned, request, view, over_limits))
+                plan, action = await backend.run(partial(_planned, request, view, over_limits), caller=caller)
                 offer = plan.offer
             except CallFailed:
                 if is_current:
@@ -72,13 +72,13 @@ class Kv:
                 else:
                     verdict = await backend.commit(offer, caller)
                 if isinstance(verdict, int):
-                    return await self._committed(request, action, verdict)
+                    return await self._committed(request, caller, action, verdict)
                 conflicts += 1
                 over_limits += verdict.reason is Reason.LIMIT
                 view = await backend.after_conflict(verdict, began)
             elif is_current:
                 is_scan = any(read.range_end for read in reads or ())
-                return await self._response(request, action, view, view.revision, is_scan=is_scan)
+                return await self._response(request, caller, action, view, view.revision, is_scan=is_scan)
             else:
                 view = await backend.current()
             is_current = True
@@ -101,11 +101,11 @@ class Kv:
         self._backend.sign(response.header, view.revision)
         return response
 
-    async def _committed(self, request: Operation, action: Action, revision: int) -> Any:
+    async def _committed(self, request: Operation, caller: Caller, action: Action, revision: int) -> Any:
         """Build the response to a committed write. No error from here may imply that the write failed."""
         try:
             return await self._response(
-                request, action, View(self._backend.node.space, revision - 1), revision
+                request, caller, action, View(self._backend.node.space, revision - 1), revision
             )
         except JournalError as error:  # such as a compaction of the journal at this very moment
             self._backend.edge.refused(error)
@@ -115,7 +115,14 @@ class Kv:
             raise over_limit(why) from None
 
     async def _response(
-        self, request: Operation, action: Action, before: View, revision: int, *, is_scan: bool = False
+        self,
+        request: Operation,
+        caller: Caller,
+        action: Action,
+        before: View,
+        revision: int,
+        *,
+        is_scan: bool = False,
     ) -> Any:
         budget = Budget(self._bytes_max, is_shared=isinstance(request, pb.TxnRequest))
 
@@ -127,7 +134,9 @@ class Kv:
             self._backend.sign(response.header, revision)
             return long if long and long.has_parts else response
 
-        return await self._backend.run(build, lambda: max(budget.used, budget.sorting), is_scan=is_scan)
+        return await self._backend.run(
+            build, lambda: max(budget.used, budget.sorting), caller=caller, is_scan=is_scan
+        )
 
     async def compact(self, request: pb.CompactionRequest, caller: Caller) -> pb.CompactionResponse:
         backend = self._backend

@@ -171,7 +171,7 @@ class Leases:
         backend = self._backend
         backend.check_may_use(caller)
         view = await backend.current()
-        response = await backend.run(lambda: _listed(view, _markers_of(caller)))
+        response = await backend.run(lambda: _listed(view, _markers_of(caller)), caller=caller)
         backend.sign(response.header, view.revision)
         return response
 

@@ -1,19 +1,20 @@
 """Submission of offers on behalf of etcd's clients, which have no offer ids, so this node assigns them.
 
 The node can thus resend an offer after a leader change, and it still takes effect once. Callers with the
-same certificate share a client id, and their offers from one loop iteration share a batch. Large
-values go under a second id, so that in a ``FairQueue`` an import does not hold up the other callers.
+same certificate share a client id, and their offers from one loop iteration share a batch. The leader
+keeps one id's offers in order, so those that may be slow go under other ids, and hold up no small write.
 """
 
 import asyncio
 from collections import OrderedDict
 from random import SystemRandom
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from journal.errors import JournalError, OfferInvalid, PermissionDenied, SpaceFull
 from journal.intake.compares import DEFERRED_AT
 from journal.limits import FOLD_SESSION_WINDOW_OFFERS_MAX
-from journal.offers import Offer, Put, Verdict, pack_batch, pack_offer
+from journal.offers import DeleteRange, LeaseRevoke, Offer, Put, Verdict, pack_batch, pack_offer
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
@@ -22,6 +23,9 @@ SESSIONS_MAX: Final = 256
 BATCH_OFFERS_MAX: Final = 256
 BATCH_BYTES: Final = 256 * 1024
 LARGE_VALUES_BYTES: Final = 4096
+MUTATIONS_FEW: Final = 16
+ANONYMOUS_IDS: Final = 16
+"""The ids for anonymous callers' offers that may be much work. Their connections are spread over these."""
 
 _RANDOM: Final = SystemRandom()
 
@@ -102,6 +106,19 @@ class _Session:
             replied(error)
 
 
+def _lane_of(offer: Offer, caller: Caller) -> int:
+    """Return which of the caller's ids an offer gets: 0 if it is small, 1 if its values are large."""
+    size, may_be_slow = 0, bool(offer.ranges) or len(offer.mutations) > MUTATIONS_FEW
+    for mutation in offer.mutations:
+        if type(mutation) is Put:
+            size += len(mutation.value)
+        elif isinstance(mutation, DeleteRange | LeaseRevoke):
+            may_be_slow = True
+    if may_be_slow:
+        return 2 + (0 if caller.identity else crc32(caller.address.encode()) % ANONYMOUS_IDS)
+    return int(size >= LARGE_VALUES_BYTES)
+
+
 class Offers:
     """The sessions under which one node submits its etcd clients' offers."""
 
@@ -111,8 +128,7 @@ class Offers:
 
     async def submit(self, offer: Offer, caller: Caller) -> Verdict:
         """Submit an offer; return its verdict once this node has applied it. Raises as ``Node.submit``."""
-        size = sum(len(mutation.value) for mutation in offer.mutations if type(mutation) is Put)
-        name = caller.identity, caller.serial, caller.is_tls, size >= LARGE_VALUES_BYTES
+        name = caller.identity, caller.serial, caller.is_tls, _lane_of(offer, caller)
         session = self._sessions.get(name)
         if session is None or session.is_exhausted:
             session = self._sessions[name] = _Session(self._edge, caller)

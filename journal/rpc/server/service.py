@@ -39,6 +39,7 @@ from journal.rpc.pb import admin_pb2
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.duplex import Duplex
 from journal.rpc.server.edge import BidiStream, Edge, Writer
+from journal.rpc.server.shares import SmallReads
 from journal.security.policy import Caller
 from journal.snapshots.serve import SnapshotPart
 from journal.status import PeerStatus
@@ -98,6 +99,7 @@ class Service:
         self._edge = edge
         self._node = edge.node
         self._growing_scans: set[_Scan] = set()
+        self._small_reads = SmallReads(edge.loop, edge.read_in_share)
 
     # -- reads ----------------------------------------------------------------------------
 
@@ -110,7 +112,7 @@ class Service:
         await self._await_barrier(at, request.consistency, request.at_least)
         await self._edge.await_reader(caller)
         if len(request.keys) <= _FEW_KEYS:
-            return self._get(request, at)
+            return await self._small_reads.run(caller, partial(self._get, request, at))
         return await self._edge.read_in_share(0, partial(self._get, request, at))
 
     def _get(self, request: pb.GetRequest, at: Revision | None) -> pb.GetReply:

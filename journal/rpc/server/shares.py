@@ -6,14 +6,16 @@ Yielding between two reads is not enough: the loop runs every ready task before 
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum, auto
 from itertools import cycle
 from math import inf
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from journal.intake.parties import Party, party_of
 lazy from journal.node.fold.tails import TailHub
+lazy from journal.security.policy import Caller
 
 CURRENT_SLICE_S: Final = 0.025
 CATCH_UP_SLICE_S: Final = 0.01
@@ -24,6 +26,10 @@ STEP_COST_S_MAX: Final = 0.25
 """Cap on the time charged for one step, since the process may have been suspended during it."""
 SEND_S_PER_BYTE: Final = 4e-9
 """Estimated time per response byte for framing, encrypting and writing, which happen after a read."""
+SLOW_STEP_S: Final = 0.0003
+"""A read that takes less costs about as much as its call does anyway."""
+SLOW_WINDOW_S: Final = 0.25
+"""In this time, one party's slow reads may take ``SCAN_SLICE_S`` before they wait for the scans' slice."""
 
 
 class _Step(NamedTuple):
@@ -148,3 +154,30 @@ class ReaderShares:
     def for_reader(self, hub: TailHub, first: int) -> Share:
         """Return the time slice (current or catch-up) for a tail that needs revision ``first`` next."""
         return self.current if hub.is_within(first, CURRENT_BYTES_MAX) else self.catch_up
+
+
+class SmallReads:
+    """Runs reads that are usually quick at once, such as a Get of a few keys or the plan of an etcd write.
+    Thousands of slow ones would stop the node, so a party that makes those must queue with the scans."""
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, queue: Callable[[int, Callable[[], Any]], Awaitable[Any]]
+    ) -> None:
+        """``queue`` runs a step in the scans' slice (``Edge.read_in_share``)."""
+        self._time, self._queue = loop.time, queue
+        self._used_s: dict[Party, float] = {}
+        self._ends_at = -inf
+
+    async def run[T](self, caller: Caller, step: Callable[[], T]) -> T:
+        began = self._time()
+        if began < self._ends_at and self._used_s.get(party_of(b"", caller), 0.0) > SCAN_SLICE_S:
+            result: T = await self._queue(0, step)
+            return result
+        try:
+            return step()
+        finally:
+            if (took_s := self._time() - began) > SLOW_STEP_S:
+                if began >= self._ends_at:
+                    self._used_s, self._ends_at = {}, began + took_s + SLOW_WINDOW_S
+                party = party_of(b"", caller)
+                self._used_s[party] = self._used_s.get(party, 0.0) + took_s
