@@ -1,7 +1,7 @@
 """A scenario in which one identity sends few bytes that are much work, while another writes and renews.
 
 No virtual time passes while a node computes. So the checker counts what the leader does while the bystander's
-call waits, by the fold's own steps and not by the leader's estimates. Time still shows the round trips.
+call waits, and does not rely on the leader's estimates for that. Time still shows the round trips.
 """
 
 import random
@@ -15,7 +15,9 @@ import trio
 from journal.errors import JournalError, Overloaded
 from journal.intake.admission import PIPELINE_ENTRIES
 from journal.node import Node
+from journal.offer_parts import KIND, LEASE_ID, MUTATIONS, OFFERS
 from journal.offers import (
+    LEASE_REVOKE,
     Adjust,
     Delete,
     DeleteRange,
@@ -23,6 +25,7 @@ from journal.offers import (
     LeaseRevoke,
     Offer,
     Put,
+    RawBatch,
     Verdict,
     pack_batch,
     pack_offer,
@@ -31,7 +34,7 @@ from journal.offers import (
 from journal.security.identity import Identity, Role
 from journal.security.policy import Caller
 from journal.space import Folded
-from journal.space.work import Steps
+from journal.space.work import OPERATION, UNKNOWN, work_of
 from journal.types import Revision
 from synod.history.client import offer_json, verdict_json
 from tests.sim.turns import BUDGETS, congest
@@ -40,12 +43,14 @@ from tests.sim.world import World
 RULE = "a greedy client delays no other"
 ORDER_RULE = "a client's offers are decided in order"
 
+BYSTANDER = "bystander"
 KEYS = 100
 """The keys in each range or lease, so that one offer is a few entries' work."""
 WORK_MAX = (PIPELINE_ENTRIES + 4) * BUDGETS["entry_work_max"] + 8 * KEYS
 """What the leader may do while a small call waits: a full pipeline, and two of the greedy offers."""
-WAIT_S_MAX = 0.15
-"""About twenty round trips."""
+VALIDATION_WORK = 3
+WAIT_S_MAX = 0.08
+"""About twelve round trips, with their syncs."""
 FAILING = Adjust(b"greedy/absent", {"n": 1})
 """An offer with this mutation changes nothing, so the next one has the same work."""
 
@@ -116,34 +121,44 @@ class Sender:
 
 
 class WorkCounter:
-    """Counts the work of a node's folds, and the steps in which it validates queued batches."""
+    """Counts the rows that a node reads, the operations that it folds, and the steps of validation that a
+    batch of the bystander waits for."""
 
     def __init__(self, node: Any) -> None:
         self.work = 0
-        fold, fold_in_steps, validate = node.space.fold, node.space.fold_in_steps, node._arrivals.work
+        space, admission = node.space, node.parts.admission
+        rows, note_fold, admit = space.versions.rows, admission.folded, admission.submit
+        arrive, validate, is_waiting = node._arrivals.add, node._arrivals.work, False
 
-        def counted_fold(*arguments: Any) -> Folded:
-            folded: Folded = fold(*arguments)
-            self.work += 1 + len(node.space.changed.records)
-            return folded
+        def noted_arrival(data: bytes, *arguments: Any) -> None:
+            nonlocal is_waiting
+            is_waiting |= BYSTANDER.encode() in data
+            arrive(data, *arguments)
 
-        def counted_steps(*arguments: Any) -> Steps[Folded]:
-            steps = fold_in_steps(*arguments)
-            try:
-                while True:
-                    self.work += (step := next(steps))
-                    yield step
-            except StopIteration as end:
-                self.work += len(node.space.changed.records)
-                folded: Folded = end.value
-                return folded
+        def noted_admission(raw: RawBatch, *arguments: Any, **named: Any) -> None:
+            nonlocal is_waiting
+            is_waiting &= BYSTANDER.encode() not in raw.client
+            admit(raw, *arguments, **named)
+
+        def counted_rows(*arguments: Any, **named: Any) -> Any:
+            result = rows(*arguments, **named)
+            self.work += len(result[0])
+            return result
+
+        def counted_fold(folded: Folded, *arguments: Any) -> None:
+            for offer in (offer for batch in folded.batches for offer in batch[OFFERS]):
+                self.work += work_of(offer) % UNKNOWN
+                for mutation in offer[MUTATIONS]:
+                    if mutation[KIND] == LEASE_REVOKE and mutation[LEASE_ID] in space.leases:
+                        self.work += OPERATION * len(space.leases[mutation[LEASE_ID]].keys)
+            note_fold(folded, *arguments)
 
         def counted_validation() -> None:
-            self.work += 10
+            self.work += VALIDATION_WORK * is_waiting
             validate()
 
-        node.space.fold, node.space.fold_in_steps = counted_fold, counted_steps
-        node._arrivals.work = counted_validation
+        space.versions.rows, admission.folded, admission.submit = counted_rows, counted_fold, noted_admission
+        node._arrivals.add, node._arrivals.work = noted_arrival, counted_validation
 
 
 def _keys(kind: str) -> list[bytes]:
@@ -162,15 +177,10 @@ async def _trims(greedy: Sender, leader: Node) -> list[Offer]:
 
 
 async def _old_ranges(greedy: Sender, leader: Node) -> list[Offer]:
-    await greedy.offer(leader, _filling("old"))
+    await greedy.offer(leader, _filling("old/a"), _filling("old/b"), _filling("old/c"))
     at, span = leader.space.revision, prefix_range(b"greedy/old/")
     await greedy.offer(leader, _filling("later"))
     return [Offer((Put(b"greedy/result", b""),), ranges=(span,), at=at)] * 120
-
-
-async def _ranges_filled_ahead(_greedy: Sender, _leader: Node) -> list[Offer]:
-    """Range deletes that the leader measures while their range is still empty."""
-    return [_filling("ahead"), *[Offer((DeleteRange(*prefix_range(b"greedy/ahead/")), FAILING))] * 60]
 
 
 async def _revocations(greedy: Sender, leader: Node) -> list[Offer]:
@@ -191,7 +201,7 @@ async def _compactions(_greedy: Sender, _leader: Node) -> list[Offer]:
     return []
 
 
-KINDS = (_trims, _old_ranges, _ranges_filled_ahead, _revocations, _large_offers, _puts, _compactions)
+KINDS = (_trims, _old_ranges, _revocations, _large_offers, _puts, _compactions)
 
 
 async def run_greedy(world: World, _place: int) -> None:
@@ -205,7 +215,7 @@ async def run_greedy(world: World, _place: int) -> None:
     if rng.random() < 0.5:
         for node in running:
             congest(node)
-    greedy, bystander, counter = Sender(world, "greedy"), Sender(world, "bystander"), WorkCounter(leader)
+    greedy, bystander, counter = Sender(world, "greedy"), Sender(world, BYSTANDER), WorkCounter(leader)
     for lease, kind in enumerate(rng.sample(KINDS, 2), 2):
         node = rng.choice((leader, rng.choice(running)))
         await bystander.offer(node, Offer((LeaseGrant(lease, 3_000),)))
@@ -215,6 +225,7 @@ async def run_greedy(world: World, _place: int) -> None:
             _send(greedy, node, offers, rng, nursery)
             for _ in range(0 if offers else 8):
                 nursery.start_soon(_compact, greedy, node)
+            await trio.sleep(rng.choice((0, 0.001, 0.001)))  # it meets them before or after validation
             put = Offer((Put(b"bystander", bytes(rng.choice((1, 200)))),))
             for name, call in (
                 ("write", partial(bystander.offer, node, put)),

@@ -48,7 +48,7 @@ def set_small_budgets(node: Node) -> None:
     node.config = replace(node.config, limits=limits)
     node.parts.admission._limits = node.parts.leases._limits = node._arrivals._limits = limits
     node._inbox.limits = limits
-    node.parts.admission._queue.turn_work = limits.entry_work_max
+    node.parts.admission._queue.turn_work = node._arrivals._waiting.turn_work = limits.entry_work_max
     node.parts.folding.work_max = limits.turn_work_max
     node.parts.reads._answers_max = limits.turn_answers_max
     node.parts.leases._leases._checks_max = limits.lease_looks_max

@@ -230,7 +230,7 @@ class Backend:
         self, deferred: Offer, plain: Offer, caller: Caller, began: float
     ) -> int | Rejected:
         """Commit ``deferred``, an offer whose etcd compares the leader evaluates, or the ordinary ``plain``
-        if it is too large. An identity's go one at a time, as each may hold up other writes for one commit."""
+        if it is too large. An identity's go one at a time, as each may delay other writes by one commit."""
         async with self._deferred_locks[caller.identity]:
             self._check_deadline(began)
             with suppress(OfferInvalid):
