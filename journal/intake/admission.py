@@ -76,6 +76,7 @@ from journal.offers import (
     pack_raw_offers,
 )
 from journal.space import Folded, Space
+from journal.space.recent import SLOT_BYTES
 from journal.space.work import OFFER, UNKNOWN, Steps, work_of
 from journal.status import CONFLICTS_KEPT, Conflict
 from journal.types import Revision, Slot
@@ -109,6 +110,9 @@ STEPPED_WEIGHT = 4
 
 _KEYED = frozenset((PUT, DELETE, ADJUST, SET_ADD, SET_REMOVE))
 """Mutations whose first operand is the one key that they write."""
+
+KEY_HEAD_BYTES = 3
+"""What msgpack adds to a key, at most."""
 
 _NO_LEASES = frozenset[int]()
 
@@ -181,6 +185,36 @@ class Proposal:
     """How much the entry may enlarge the values it writes. Computed when a later offer is measured."""
     puts: Puts | None = None
     """The same for the keys that it may add to a range or a lease."""
+    key_bytes: tuple[int, int] = 0, 0
+    """The most that it adds to the index of recent keys, after the number of parts that this covers."""
+
+
+class _Ahead:
+    """The entries that are not folded yet, the one being built included, and a batch's ``own`` puts."""
+
+    def __init__(self, entries: Sequence[Proposal], space: Space) -> None:
+        self._entries, self._leases = entries, space.leases
+        self.own = Puts()
+
+    def puts(self) -> Iterator[Puts]:
+        for entry in self._entries:
+            entry.puts = entry.puts or Puts()
+            yield entry.puts.follow(entry.batches)
+        yield self.own
+
+    def key_bytes(self) -> int:
+        for entry in self._entries:
+            counted, size = entry.key_bytes
+            for part in entry.parts[counted:]:
+                raw, revoked = part.submission.raw, part.submission.revoked
+                # A key takes no more there than in its mutation.
+                size += SLOT_BYTES + len(raw.data)
+                if raw.work >= UNKNOWN:
+                    size += part.footprint_bytes
+                    leases = (self._leases[lease] for lease in revoked if lease in self._leases)
+                    size += sum(lease.key_bytes + KEY_HEAD_BYTES * len(lease.keys) for lease in leases)
+            entry.key_bytes = len(entry.parts), size
+        return sum(entry.key_bytes[1] for entry in self._entries)
 
 
 class Admission:
@@ -507,8 +541,7 @@ class Admission:
             return False
         submission, work_max = part.submission, limits.entry_work_max
         indexes = range(len(submission.raw.offers)) if part.indexes is None else part.indexes
-        pending, own, own_puts = partial(self._pending, proposal), Growth(), Puts()
-        ahead = partial(self._puts_ahead, proposal, own_puts)
+        pending, own, ahead = partial(self._pending, proposal), Growth(), _Ahead(entries, self._space)
         work = taken = 0
         for index in indexes:
             offer = submission.raw.offers[index]
@@ -518,7 +551,7 @@ class Admission:
                 measuring = measure(offer, self._space, pending, own, limits)
                 steps = self._estimator.estimate(offer, measuring, ahead, work_max)
                 if submission.raw.work >= UNKNOWN:
-                    own_puts.add(offer)
+                    ahead.own.add(offer)
             # A retry of an offer that is already decided. Measuring it again would block the queue.
             is_decided = self._space.seen(submission.raw.client, offer[SEQUENCE]) is not None
             footprint = Footprint() if is_decided else _within(steps, work_max - work)
@@ -546,13 +579,6 @@ class Admission:
             self._narrow(part, indexes[:taken])
         part.work, part.excess_work = min(work, work_max), max(work - work_max, 0)
         return True
-
-    def _puts_ahead(self, proposal: Proposal, own: Puts) -> Iterator[Puts]:
-        """Yield the puts of each in-flight entry, of ``proposal``, and ``own``."""
-        for entry in (*self._inflight.values(), proposal):
-            entry.puts = entry.puts or Puts()
-            yield entry.puts.follow(entry.batches)
-        yield own
 
     def _pending(self, proposal: Proposal, key: bytes) -> Iterator[Growth]:
         """Yield how much each in-flight entry, and ``proposal``, may enlarge the value of ``key``."""

@@ -7,11 +7,11 @@ It allows for the offers ahead that are not folded yet: a range that is empty no
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, Protocol
 
 from journal.intake.footprint import BYTES_PER_WORK, ROW_WORK, ROWS_TOGETHER, Footprint
-from journal.intake.rewrites import Worthwhile, count_tombstones, may_be_old
+from journal.intake.rewrites import Worthwhile, count_tombstones
 from journal.offer_parts import (
     AT,
     EMPTY_OFFER,
@@ -31,6 +31,9 @@ from journal.space import Space
 from journal.space.range_set import RangeSet
 from journal.space.record import MODIFIED, PAYLOAD
 from journal.space.work import OPERATION, UNKNOWN, VALUE_BYTES, Steps, work_of
+
+INDEX_BYTES_PER_WORK: Final = 32 * 1024
+"""Finding the room in the index of recent keys takes one unit of work for this many of its bytes."""
 
 
 class Puts:
@@ -64,6 +67,16 @@ class Puts:
         return (bisect_left(keys, end) if end else len(keys)) - bisect_left(keys, start)
 
 
+class Ahead(Protocol):
+    """The offers that the fold will meet before the one that is estimated."""
+
+    def puts(self) -> Iterable[Puts]: ...
+
+    def key_bytes(self) -> int:
+        """Return the most that the earlier entries add to the index of recent keys."""
+        ...
+
+
 class Estimator:
     """Estimates offers' work in the present state of ``space``."""
 
@@ -77,12 +90,11 @@ class Estimator:
         self,
         offer: RawOffer,
         measuring: Steps[Footprint],
-        ahead: Callable[[], Iterable[Puts]],
+        ahead: Ahead,
         scan_work_max: int,
     ) -> Steps[Footprint]:
         """Return the result of ``measuring``, with the whole ``work`` of a raw offer and whether it
-        ``needs_rewrite``. ``ahead`` returns the puts that the fold will meet first. An old condition whose
-        scan takes more than ``scan_work_max`` is left to a rewrite."""
+        ``needs_rewrite``. An old condition whose scan takes more than ``scan_work_max`` needs one."""
         space, measured = self._space, 0
         try:
             while True:
@@ -96,19 +108,20 @@ class Estimator:
             footprint.work = work + measured
             return footprint
         if is_state_dependent:
-            is_old = bool(offer[RANGES]) and may_be_old(offer, space)
             footprint.needs_rewrite, counted = yield from count_tombstones(offer, space, self._worthwhile)
             work += counted + (yield from self._deletions_work(offer, measured, ahead))
-            if is_old and not footprint.needs_rewrite:
-                scan_work = yield from self._scan_work(offer, scan_work_max)
-                footprint.needs_rewrite = scan_work > scan_work_max
-                work += scan_work
+            if offer[RANGES] and space.compacted <= offer[AT] <= space.revision:
+                used, room = space.conditions.recent.bytes_after(offer[AT])
+                if room >= 0:
+                    work += yield from self._lookup_work(offer, used)
+                if room < ahead.key_bytes() and not footprint.needs_rewrite:
+                    scan_work = yield from self._scan_work(offer, scan_work_max)
+                    footprint.needs_rewrite = scan_work > scan_work_max
+                    work += scan_work
         footprint.work = work
         return footprint
 
-    def _deletions_work(
-        self, offer: RawOffer, measured: int, ahead: Callable[[], Iterable[Puts]]
-    ) -> Steps[int]:
+    def _deletions_work(self, offer: RawOffer, measured: int, ahead: Ahead) -> Steps[int]:
         """Return the work for the keys that an offer deletes by range or lease. ``measured``: the work of
         reading its ranges."""
         keys = work = 0
@@ -116,14 +129,26 @@ class Estimator:
         for mutation in offer[MUTATIONS]:
             if mutation[KIND] == DELETE_RANGE:
                 has_ranges = True
-                keys += sum([puts.count_in(*mutation[RANGE]) for puts in ahead()])
+                keys += sum([puts.count_in(*mutation[RANGE]) for puts in ahead.puts()])
                 yield 1
             elif mutation[KIND] == LEASE_REVOKE:
-                keys += sum([puts.by_lease[mutation[LEASE_ID]] for puts in ahead()])
+                keys += sum([puts.by_lease[mutation[LEASE_ID]] for puts in ahead.puts()])
                 revocation = with_parts(EMPTY_OFFER, {MUTATIONS: (mutation,)})
                 work += self._space.work_of(revocation, 0) - work_of(revocation) % UNKNOWN
                 yield 1
         return work + OPERATION * (keys + has_ranges * measured // ROW_WORK)
+
+    def _lookup_work(self, offer: RawOffer, used: int) -> Steps[int]:
+        """Return the work of a check in the index of recent keys, ``used`` bytes of which are newer."""
+        space, keys = self._space, 0
+        work = used // INDEX_BYTES_PER_WORK
+        yield work
+        for start, end in offer[RANGES]:
+            if space.conditions.recent_floor <= offer[AT] < space.revision:
+                keys += space.conditions.recent.count_candidates(offer[AT], start, end)
+                yield 1
+        # Most of them have usually changed, and then the early check rejects the offer at the first.
+        return work if keys >= OPERATION and space.doomed(offer) else work + keys // OPERATION
 
     def _scan_work(self, offer: RawOffer, work_max: int) -> Steps[int]:
         """Return the work of the fold's scan for an old condition. Counting stops above ``work_max``."""

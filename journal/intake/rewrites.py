@@ -100,7 +100,9 @@ class Worthwhile:
 def count_tombstones(offer: RawOffer, space: Space, worthwhile: Worthwhile) -> Steps[tuple[bool, int]]:
     """Return (whether its tombstones make a raw offer worth rewriting, the work of finding out)."""
     ranges = [mutation[RANGE] for mutation in offer[MUTATIONS] if mutation[KIND] == DELETE_RANGE]
-    if may_be_old(offer, space):
+    # Entries that are in flight may yet push ``at`` out of the older half of the index of recent keys.
+    floor = space.conditions.recent_floor
+    if floor and space.compacted <= offer[AT] < (floor + space.revision) / 2:
         ranges += offer[RANGES]
     if not ranges:
         return False, 0
@@ -111,13 +113,6 @@ def count_tombstones(offer: RawOffer, space: Space, worthwhile: Worthwhile) -> S
     if has_many:
         worthwhile.add(ranges, space)
     return bool(has_many), work
-
-
-def may_be_old(offer: RawOffer, space: Space) -> bool:
-    """Return whether ``at`` is before the newer half of the index of recent keys, so that the entries in
-    flight may yet push it out."""
-    floor = space.conditions.recent_floor
-    return bool(floor and space.compacted <= offer[AT] < (floor + space.revision) / 2)
 
 
 def is_left_to_scan(offer: RawOffer, space: Space) -> bool:

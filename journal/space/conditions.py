@@ -87,6 +87,10 @@ class Conditions:
         """The oldest ``at`` for which a range is checked without a scan."""
         return self._recent.floor
 
+    @property
+    def recent(self) -> RecentKeys:
+        return self._recent
+
     def begin_slot(self, changed: ChangedKeys) -> None:
         """Start a new slot, whose changes will be collected in ``changed``."""
         self._changed = changed

@@ -17,7 +17,7 @@ rejected. From then on they are equal again, because the sizes of earlier slots 
 """
 
 from array import array
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, takewhile
@@ -118,6 +118,23 @@ class RecentKeys:
         runs = self._runs
         while runs and runs[0].last <= revision:
             runs.popleft()
+
+    def bytes_after(self, at: int) -> tuple[int, int]:
+        """Return (the bytes of the slots after revision ``at``, how many more fit before the index stops
+        covering it). The latter is negative if it has."""
+        if at < self.floor:
+            return 0, -1
+        slots = self._slots
+        first = bisect_right(range(1, len(slots), 3), at, self._first // 3, key=slots.__getitem__)
+        used = sum(slots[3 * first + 2 :: 3])
+        return used, FOLD_RECENT_BYTES_MAX - used
+
+    def count_candidates(self, at: int, start: bytes, end: bytes) -> int:
+        """Return the most keys that ``changed_after`` would look up. The index must cover ``at``."""
+        return sum(
+            (bisect_left(run.keys, end) if end else len(run.keys)) - bisect_left(run.keys, start)
+            for run in self._runs_after(at)
+        )
 
     def keys_after(
         self, at: int, start: bytes, end: bytes, keys_max: int, reverse: bool = False

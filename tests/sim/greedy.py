@@ -48,7 +48,7 @@ KEYS = 100
 """The keys in each range or lease, so that one offer is a few entries' work."""
 WORK_MAX = (PIPELINE_ENTRIES + 4) * BUDGETS["entry_work_max"] + 8 * KEYS
 """What the leader may do while a small call waits: a full pipeline, and two of the greedy offers."""
-VALIDATION_WORK = 3
+VALIDATION_WORK = 6
 WAIT_S_MAX = 0.08
 """About twelve round trips, with their syncs."""
 FAILING = Adjust(b"greedy/absent", {"n": 1})
@@ -204,7 +204,7 @@ async def _compactions(_greedy: Sender, _leader: Node) -> list[Offer]:
 KINDS = (_trims, _old_ranges, _revocations, _large_offers, _puts, _compactions)
 
 
-async def run_greedy(world: World, _place: int) -> None:
+async def run_greedy(world: World, _place: int, kinds: Sequence[Any] = KINDS) -> None:
     rng = world.rng("greedy")
     nodes = [host.node for host in world.hosts.values()]
     while not (leaders := [node for node in nodes if node and node.parts.leader_state.leads]):
@@ -216,7 +216,7 @@ async def run_greedy(world: World, _place: int) -> None:
         for node in running:
             congest(node)
     greedy, bystander, counter = Sender(world, "greedy"), Sender(world, BYSTANDER), WorkCounter(leader)
-    for lease, kind in enumerate(rng.sample(KINDS, 2), 2):
+    for lease, kind in enumerate(rng.choices(kinds, k=2), 2):
         node = rng.choice((leader, rng.choice(running)))
         await bystander.offer(node, Offer((LeaseGrant(lease, 3_000),)))
         offers = await kind(greedy, leader)
@@ -225,7 +225,8 @@ async def run_greedy(world: World, _place: int) -> None:
             _send(greedy, node, offers, rng, nursery)
             for _ in range(0 if offers else 8):
                 nursery.start_soon(_compact, greedy, node)
-            await trio.sleep(rng.choice((0, 0.001, 0.001)))  # it meets them before or after validation
+            if rng.random() < 0.6:  # the bystander then meets them after their validation
+                await trio.sleep(0.001)
             put = Offer((Put(b"bystander", bytes(rng.choice((1, 200)))),))
             for name, call in (
                 ("write", partial(bystander.offer, node, put)),

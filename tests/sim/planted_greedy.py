@@ -1,5 +1,7 @@
 """Planted bugs that let one client's work delay the others. ``greedy.py`` catches them."""
 
+from dataclasses import replace
+
 import pytest
 
 from journal.intake import admission, arrivals, costs
@@ -10,7 +12,10 @@ from journal.node.requests.commands import CommandQueue
 from tests.sim.hunt import mutant
 from tests.sim.scenario_options import only_greedy
 
-greedy_mutant = mutant(60, shape=only_greedy)
+
+def greedy_mutant(kind: str):
+    """Register a bug that runs with this kind of greedy client must catch."""
+    return mutant(20, shape=lambda options: replace(only_greedy(options), scenarios=f"greedy_{kind}"))
 
 
 class _FirstCome[T](WorkQueue[T]):
@@ -18,22 +23,22 @@ class _FirstCome[T](WorkQueue[T]):
         super().add(b"", b"", item)
 
 
-@greedy_mutant
+@greedy_mutant("trims")
 def proposes_offers_in_the_order_of_arrival(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(admission, "WorkQueue", _FirstCome)
 
 
-@greedy_mutant
+@greedy_mutant("large_offers")
 def validates_batches_in_the_order_of_arrival(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(arrivals, "WorkQueue", _FirstCome)
 
 
-@greedy_mutant
+@greedy_mutant("trims")
 def every_client_id_gets_a_share(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(arrivals, "party_of", lambda client, _caller: client)
 
 
-@greedy_mutant
+@greedy_mutant("large_offers")
 def rest_of_a_batch_goes_behind_its_clients_later_ones(patch: pytest.MonkeyPatch) -> None:
     def insert(self, items):
         self._items.extend(items)
@@ -42,27 +47,31 @@ def rest_of_a_batch_goes_behind_its_clients_later_ones(patch: pytest.MonkeyPatch
     patch.setattr(WorkQueue, "insert", insert)
 
 
-@greedy_mutant
+@greedy_mutant("revocations")
 def work_in_flight_has_no_bound(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(admission, "STEPPED_WEIGHT", 0)
 
 
-@greedy_mutant
+@greedy_mutant("old_ranges")
 def scan_for_an_old_condition_costs_nothing(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(costs, "may_be_old", lambda *_arguments: False)
+    def scan(*_arguments):
+        yield 1
+        return 0
+
+    patch.setattr(costs, "_scan", scan)
 
 
-@greedy_mutant
+@greedy_mutant("puts")
 def one_party_may_fill_the_leaders_queue(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Holdings, "may_leave", lambda _self, _party, free: free >= 0)
 
 
-@greedy_mutant
+@greedy_mutant("trims")
 def slow_batches_keep_others_out_of_the_window(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(FairQueue, "_may_pass", lambda *_arguments: False)
 
 
-@greedy_mutant
+@greedy_mutant("compactions")
 def compactions_always_go_before_offers(patch: pytest.MonkeyPatch) -> None:
     never = property(lambda _self: False, lambda _self, _value: None)
     patch.setattr(CommandQueue, "have_had_turn", never, raising=False)

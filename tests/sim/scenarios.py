@@ -9,7 +9,7 @@ import trio
 from journal.node.lease import renewals
 from tests.sim.etcd import run_etcd_clients
 from tests.sim.fleet import run_fleet
-from tests.sim.greedy import run_greedy
+from tests.sim.greedy import KINDS, run_greedy
 from tests.sim.locks import run_contenders
 from tests.sim.one_shots import run_one_shots
 from tests.sim.reused_leases import run_reused_leases
@@ -40,6 +40,7 @@ SCENARIOS: dict[str, Callable[[World, int], Awaitable[None]]] = {
     "queue": run_queue,
     "fleet": run_fleet,
     "greedy": run_greedy,
+    **{f"greedy{kind.__name__}": partial(run_greedy, kinds=[kind]) for kind in KINDS},
     "transactions": run_transactors,
 }
 
