@@ -185,8 +185,8 @@ class Proposal:
     """How much the entry may enlarge the values it writes. Computed when a later offer is measured."""
     puts: Puts | None = None
     """The same for the keys that it may add to a range or a lease."""
-    key_bytes: tuple[int, int] = 0, 0
-    """The most that it adds to the index of recent keys, after the number of parts that this covers."""
+    key_bytes: tuple[int, int, int] = 0, 0, SLOT_BYTES
+    """The numbers of its parts and keys that were counted, and the most they add to the recent keys."""
 
 
 class _Ahead:
@@ -204,17 +204,15 @@ class _Ahead:
 
     def key_bytes(self) -> int:
         for entry in self._entries:
-            counted, size = entry.key_bytes
-            for part in entry.parts[counted:]:
-                raw, revoked = part.submission.raw, part.submission.revoked
-                # A key takes no more there than in its mutation.
-                size += SLOT_BYTES + len(raw.data)
-                if raw.work >= UNKNOWN:
+            parts, keys, size = entry.key_bytes
+            size += sum(map(len, entry.keys[keys:])) + KEY_HEAD_BYTES * (len(entry.keys) - keys)
+            for part in entry.parts[parts:]:
+                if part.submission.raw.work >= UNKNOWN:  # it may delete keys that it does not name
                     size += part.footprint_bytes
-                    leases = (self._leases[lease] for lease in revoked if lease in self._leases)
-                    size += sum(lease.key_bytes + KEY_HEAD_BYTES * len(lease.keys) for lease in leases)
-            entry.key_bytes = len(entry.parts), size
-        return sum(entry.key_bytes[1] for entry in self._entries)
+                    for lease in filter(None, map(self._leases.get, part.submission.revoked)):
+                        size += lease.key_bytes + KEY_HEAD_BYTES * len(lease.keys)
+            entry.key_bytes = len(entry.parts), len(entry.keys), size
+        return sum(size for _parts, _keys, size in (entry.key_bytes for entry in self._entries))
 
 
 class Admission:

@@ -38,7 +38,7 @@ def every_client_id_gets_a_share(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(arrivals, "party_of", lambda client, _caller: client)
 
 
-@greedy_mutant("large_offers")
+@greedy_mutant("trims")
 def rest_of_a_batch_goes_behind_its_clients_later_ones(patch: pytest.MonkeyPatch) -> None:
     def insert(self, items):
         self._items.extend(items)

@@ -44,11 +44,11 @@ def with_long_check(limits: Limits = SMALL) -> tuple[Leader, Offer]:
     return leader, offer
 
 
-def send(leader: Leader, offer: Offer, client: bytes, sequence: int = 0) -> list[Any]:
+def send(leader: Leader, offer: Offer, client: bytes, sequence: int = 0, party: str = "") -> list[Any]:
     """Queue a batch; return a list that receives its verdicts or its error."""
     results: list[Any] = []
     raw = unpack_batch(batch(offer, client=client, first=sequence), LIMITS)
-    leader.admission.submit(raw, results.append, party=client)
+    leader.admission.submit(raw, results.append, party=party or client)
     return results
 
 
@@ -231,6 +231,15 @@ def test_many_offers_share_a_check_and_return_between_the_others(rows_read: Call
         assert not any(results[number + 1 :])
         leader.admission.check_step()
     assert rows_read() < TOMBSTONES + 100 and all(isinstance(result[0][0], int) for result in results)
+
+
+def test_parties_take_turns_at_long_checks() -> None:
+    leader, offer = with_long_check()
+    greedy = [send(leader, offer, b"%d" % number, party="greedy") for number in range(5)]
+    leader.fold_queued()
+    other = send(leader, offer, b"other")
+    leader.fold()
+    assert other < greedy[1]
 
 
 @pytest.mark.parametrize("other", ["range", "earlier revision", "later revision"])

@@ -49,6 +49,27 @@ async def test_many_concurrent_readers_do_not_block_the_loop(monkeypatch, kind):
         assert await bridge.host().run(count_iterations) >= 20
 
 
+@pytest.mark.parametrize("kind", ["get", "etcd"])
+@guest
+async def test_callers_small_reads_queue_with_the_scans_once_they_have_been_slow(monkeypatch, kind):
+    async def count_queued():
+        edge = Edge(here.node, EdgeLimits(), structlog.get_logger())
+        edge.read_in_share = Mock(wraps=edge.read_in_share)
+        if kind == "get":
+            read = partial(Service(edge).get, pb.GetRequest(keys=[b"key"]))
+        else:
+            read = partial(Kv(Backend(edge)).serve, etcd_pb2.TxnRequest())
+        for _ in range(2):
+            await read(NOBODY)
+        return edge.read_in_share.call_count
+
+    for name, seconds in (("SLOW_STEP_S", -1), ("SLOW_WINDOW_S", 600), ("SCAN_SLICE_S", -1)):
+        monkeypatch.setattr(shares, name, seconds)
+    async with served() as here:
+        await here.put(b"key")
+        assert await bridge.host().run(count_queued)
+
+
 @guest
 async def test_only_a_few_scans_hold_a_partial_page_and_the_others_return_shorter_ones(monkeypatch):
     async def pages():

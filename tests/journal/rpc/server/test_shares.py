@@ -9,10 +9,13 @@ import pytest
 from journal.rpc.server.shares import (
     CATCH_UP_SLICE_S,
     CURRENT_SLICE_S,
+    SCAN_SLICE_S,
     SEND_S_PER_BYTE,
     STEP_COST_S_MAX,
     ReaderShares,
+    SmallReads,
 )
+from journal.security.policy import Caller
 
 STEP_S = 0.004
 
@@ -126,3 +129,14 @@ async def test_bytes_sent_and_work_outside_the_queue_count_against_the_readers_t
 async def test_step_during_which_the_process_was_suspended_delays_the_next_by_at_most_the_cap(shares, clock):
     await shares.catch_up.submit(0, partial(clock.work, 60))
     assert await shares.catch_up.submit(0, lambda: clock.now) == 60 + STEP_COST_S_MAX
+
+
+@on_virtual_time
+async def test_only_the_party_whose_small_reads_are_slow_queues_with_the_scans(shares, clock):
+    reads = SmallReads(asyncio.get_running_loop(), shares.scans.submit)
+    greedy = [asyncio.ensure_future(reads.run(Caller(address="greedy"), clock.work)) for _ in range(200)]
+    await asyncio.sleep(0)
+    began = clock.now
+    assert await reads.run(Caller(address="other"), clock.work) == began + STEP_S
+    await asyncio.gather(*greedy)
+    assert clock.longest_stall_s < 3 * SCAN_SLICE_S
