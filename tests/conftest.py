@@ -6,6 +6,7 @@ its test would hold a port or a data folder and break a later one.
 
 import gc
 import inspect
+import itertools
 import os
 import signal
 from collections.abc import Iterator
@@ -154,6 +155,15 @@ def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
             "SYNOD_ACME_DIRECTORY",
         ):
             monkeypatch.delenv(name)
+
+
+_tests_begun = itertools.count()
+
+
+@pytest.fixture(autouse=True)
+def _own_state(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Each test has its own memory of earlier restores. The directory is created only if it is used."""
+    monkeypatch.setenv("XDG_STATE_HOME", f"{tmp_path_factory.getbasetemp()}/state/{next(_tests_begun)}")
 
 
 @pytest.fixture(autouse=True)

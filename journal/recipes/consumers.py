@@ -19,7 +19,7 @@ from journal.client.facade import Blocking, finish
 from journal.client.fences import unfenced
 from journal.client.transactions import RETRIED
 from journal.commits import Commit, Interest, interest
-from journal.errors import InvalidRequest, Overloaded, RevisionCompacted, SpaceFull, Unavailable
+from journal.errors import InvalidRequest, LeasesPaused, Overloaded, RevisionCompacted, SpaceFull, Unavailable
 from journal.recipes import cursors
 from journal.recipes.arguments import check_bytes, check_timeout
 from journal.recipes.barriers import wait_for
@@ -172,7 +172,7 @@ class _Consumer:
                 compacted_after = self._position  # another copy may have moved the cursor further
             except _CursorMovedBack:
                 self._saved = self._position = -1
-            except (Unavailable, Overloaded, SpaceFull, OfferUnknown, OfferRejected) as error:
+            except (Unavailable, Overloaded, SpaceFull, LeasesPaused, OfferUnknown, OfferRejected) as error:
                 if isinstance(error, OfferRejected) and error.receipt.reason not in RETRIED:
                     raise
                 # The cursor tells whether an offer was committed, and rejects one that is late.

@@ -23,7 +23,7 @@ import trio
 from journal.client import Journal, Lease, LeaseLost, OfferRejected
 from journal.client.fences import Fence, fencing, is_held, unfenced
 from journal.client.journal import CLOSE_TIMEOUT_S
-from journal.errors import JournalError, RevisionCompacted
+from journal.errors import JournalError, LeasesPaused, RevisionCompacted
 from journal.offers import Delete, Mutation, Offer, Put, Reason, prefix_range
 from journal.types import Revision
 from journal.util.lazy import dataclass
@@ -32,6 +32,7 @@ lazy from journal.versions import Record
 PAGE_KEYS = 1_000
 WATCH_AGAIN_S = 1.0
 """Retry delay after an error of the tail with which a holder watches its key."""
+PAUSED_RETRY_S = 0.5
 TRY_S = 10.0
 """Timeout for the requests of a non-blocking attempt (``timeout_s=0``)."""
 
@@ -83,14 +84,19 @@ async def join_line(journal: Journal, name: bytes, kind: Line, lease: Lease, val
 
 
 async def bind(journal: Journal, key: bytes, lease: Lease, offer: Offer) -> Held:
-    """Commit an offer that binds ``key`` to ``lease``. Raises ``LeaseLost`` if the lease is gone."""
-    try:
-        with unfenced():  # waiting for one lock does not need another
-            return Held(key, await journal.offer(offer), lease)
-    except OfferRejected as rejected:
-        if rejected.receipt.reason is Reason.LEASE:
-            raise LeaseLost(lease.id) from rejected
-        raise
+    """Commit an offer that binds ``key`` to ``lease``. Raises ``LeaseLost`` if the lease is gone.
+    Just after a restore, it waits for the holders of the lost history."""
+    while True:
+        try:
+            with unfenced():  # waiting for one lock does not need another
+                return Held(key, await journal.offer(offer), lease)
+        except OfferRejected as rejected:
+            if rejected.receipt.reason is Reason.LEASE:
+                raise LeaseLost(lease.id) from rejected
+            raise
+        except LeasesPaused:
+            await cancel_if_nonblocking()
+            await trio.sleep(PAUSED_RETRY_S)
 
 
 async def entries(

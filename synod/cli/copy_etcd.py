@@ -106,7 +106,7 @@ def _check_version(etcd: EtcdClient) -> None:
         raise CommandFailed(f"etcd's version cannot be read: {error.reason}", hint=hint) from None
     if ".".join(version.split(".")[:2]) not in VERSIONS:
         raise CommandFailed(
-            f"etcd has version {version[:40]!r}, but a copy is only safe with {VERSIONS[0]} to {VERSIONS[-1]}",
+            f"etcd has version {version[:40]!r}, but a copy needs {VERSIONS[0]} to {VERSIONS[-1]}",
             hint="Nothing was copied.",
         )
 

@@ -18,6 +18,7 @@ from synod.cli.failures import misuse
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
 from synod.cli.options import DIRECTORY, FILE, examples, machine_options, option, unknown_tasks_option
 from synod.cli.recovery_key import recovered_keys, recovery_key_option
+from synod.cli.restore_options import lock_ttl_option, require_clock
 from synod.machine import backups, encryption, host, restoring, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import Manager
@@ -37,7 +38,12 @@ from synod.machine.restoring import Backup
 @option("--keys", "keys_dir", type=DIRECTORY, help="Instead of that: the copy of `machine backup --keys`.")
 @unknown_tasks_option("What to do with tasks that were started after the backup.")
 @option("--server", default="", metavar="IP", help="Where the cluster was restored, if that address is new.")
-@option("--force", is_flag=True, help="Go on although an old node still runs, and may have newer data.")
+@option(
+    "--force",
+    is_flag=True,
+    help="Go on although an old node still runs, and may have newer data, or the clock is behind the backup.",
+)
+@lock_ttl_option
 @machine_options
 def restore(
     file: Path | None,
@@ -46,6 +52,7 @@ def restore(
     unknown_tasks: str,
     server: str,
     force: bool,
+    lock_ttl_s: float | None,
     roles: tuple[str, ...],
     address: str,
     foreground: bool,
@@ -62,7 +69,8 @@ def restore(
     if not all(map(is_endpoint, more)):
         raise misuse(f"--server {server!r} is not an address")
     if file is None:
-        if key_file or keys_dir or roles or address or foreground or unknown_tasks != "keep":
+        has_settings = unknown_tasks != "keep" or lock_ttl_s is not None
+        if key_file or keys_dir or roles or address or foreground or has_settings:
             raise misuse("only --server and --force can be used without FILE")
         folder.read()
         with changing(folder, folder.read) as manager:
@@ -75,6 +83,8 @@ def restore(
             f"there is no file {file}", "".join(f"The newest beside it is {it}" for it in beside[-1:])
         )
     backup = restoring.read_backup(file)
+    if not force:
+        require_clock(backup.header, "--force")
     if key_file and keys_dir:
         raise misuse("give either --recovery-key or --keys")
     with ExitStack() as stack:
@@ -90,8 +100,11 @@ def restore(
             say(f"continuing the interrupted restore of {file}")
         else:
             keys = keys_dir or folder.identity("node")
-            restoring.restore_node(folder, manager, backup, keys, UnknownTasks(unknown_tasks.upper()))
+            unknown = UnknownTasks(unknown_tasks.upper())
+            beginning = restoring.restore_node(folder, manager, backup, keys, unknown, lock_ttl_s)
             say(f"restored revision {backup.header.revision} from {file}")
+            if beginning.pause_s:
+                say(beginning.describe_pause())
         decrypted.close()  # in the foreground, this command runs on
         manager.start("node", options_of(folder.read(), "node", str(folder.path)))
         running.await_probe(folder, manager, "node", say)

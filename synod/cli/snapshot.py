@@ -1,9 +1,9 @@
 """``synod snapshot save`` and ``restore``, and ``verify``: backups, and checks of their integrity."""
 
 import secrets
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,13 +19,13 @@ from journal.security.registrar import Registrar
 from journal.snapshots.file import reading
 from journal.snapshots.format import Header
 from journal.snapshots.offline import Salvage
-from journal.snapshots.restore import RAISE_BY, reuses_address
+from journal.snapshots.restore import gets_data, is_from_1_0, next_revision
 from journal.snapshots.restore import restore as restore_file
 from journal.snapshots.verify import Report
 from journal.snapshots.verify import verify as verify_path
 from journal.space import Space
 from journal.types import Revision
-from synod.admin import snapshots
+from synod.admin import restores, snapshots
 from synod.admin.backup_keys import generated, read_backup_keys
 from synod.admin.enrolment import carry_over, keys_of
 from synod.admin.restored_keys import count_sealed, mismatch
@@ -43,6 +43,7 @@ from synod.cli.options import (
 )
 from synod.cli.output import emit, progress, warn
 from synod.cli.recovery_key import recovered_keys, recovery_key_option
+from synod.cli.restore_options import lock_ttl_option, require_clock
 from synod.cli.survivors import (
     from_folder_option,
     gathered,
@@ -155,10 +156,10 @@ def save(target: Target, file: Path) -> None:
     "raise_by",
     type=click.IntRange(0, 10**15),
     metavar="N",
-    help="Skip this many revisions, so that clients of the old cluster never see a revision reused. "
-    "Earlier history is not readable.  [default: 1000000000 if an address is one of the old "
-    "cluster's, else 0]",
+    help="Skip at least this many revisions, even with a clock that is behind. 0 makes a copy to read, with"
+    " the backup's history: it reuses revisions, and must not serve old clients.  [default: by the clock]",
 )
+@lock_ttl_option
 @recovery_key_option
 @option(
     "--keys",
@@ -182,6 +183,7 @@ def restore(
     only: tuple[int, ...],
     at: int | None,
     raise_by: int | None,
+    lock_ttl_s: float | None,
     key_file: str,
     keys: Path | None,
     ignore_key_mismatch: bool,
@@ -201,6 +203,8 @@ def restore(
         raise misuse("--only needs --cluster: all nodes must be given the same id")
     if (file is None) == (not from_folders):
         raise misuse("name either a snapshot FILE, or --from-folder with the directories of stopped nodes")
+    if raise_by == 0 and lock_ttl_s is not None:
+        raise misuse("--lock-ttl has no effect with --raise-revision 0, which keeps all locks as they are")
     name = cluster or f"restored-{secrets.token_hex(4)}"
     folders = {node: folder / f"node-{node}" for node in sorted(only or members)}
     if key_file and keys:
@@ -208,17 +212,27 @@ def restore(
     keys = None if key_file else _keys(keys, from_folders, name)
     has_old_keys = bool(keys or key_file)
 
-    async def run(file: Path, keys: Path | None) -> tuple[Header, int]:
-        above = raise_by
-        if above is None:
-            above = RAISE_BY if reuses_address(file, members.values()) else 0
+    # Only with the same --cluster can the directories of several commands come together.
+    fetchers = [node for node in folders if cluster and raise_by != 0 and not gets_data(node, members)]
+    has_data, beginning = len(fetchers) < len(folders), restores.Beginning()
+
+    async def run(file: Path, keys: Path | None) -> Header:
         with reading(file) as reader:
-            old = reader.header.cluster
-        check = partial(_check_keys, keys, old, ignore_key_mismatch) if keys and has_old_keys else None
-        if not has_old_keys:
-            check = partial(_check_no_secrets, old, ignore_key_mismatch)
+            header = reader.header
+        if raise_by is None and has_data:
+            require_clock(header, "--raise-revision")
+        above = _revisions_skipped(file, header, header.revision if at is None else at, raise_by)
+
+        def check(space: Space) -> None:
+            nonlocal beginning
+            beginning = restores.beginning_of(space)
+            if not has_old_keys:
+                _check_no_secrets(header.cluster, ignore_key_mismatch, space)
+            elif keys:
+                _check_keys(keys, header.cluster, ignore_key_mismatch, space)
+
         with progress(f"restoring {file}", quiet=as_json) as tell, no_empty(folder):
-            header = await restore_file(
+            await restore_file(
                 file,
                 folders,
                 cluster=name,
@@ -228,8 +242,12 @@ def restore(
                 on_progress=tell,
                 check=check,
                 is_presence=snapshots.is_agent_alive,
+                pause=restores.pause_of(lock_ttl_s),
+                is_one_of_several=cluster is not None,
             )
-            return header, above
+        if above and has_data:
+            restores.note_first_revision(header.cluster, name, beginning.revision)
+        return header
 
     salvage: Salvage | None = None
     with ExitStack() as stack:
@@ -238,17 +256,18 @@ def restore(
         keys = keys or stack.enter_context(
             _keys_for(file, key_file, name, is_partial=len(folders) < len(members))
         )
-        header, above = trio.run(run, file, keys)
+        header = trio.run(run, file, keys)
         operator = carry_over(Registrar(keys), name, members, folders) if keys is not None else None
     commands = [
         f"synod node --node {node} --dir {shown_path(path)} --listen {members[node]} --cluster {name}"
         for node, path in folders.items()
     ]
     revision = header.revision if at is None else at
+    is_raised = has_data and raise_by != 0
     document = {
         "cluster": name,
         "revision": revision,
-        "begins_at": revision + above,
+        "begins_at": beginning.revision if has_data else None,
         "from": header_facts(header),
         **({} if salvage is None else {"survivors": salvage_json(salvage)}),
         "folders": {str(node): str(path) for node, path in folders.items()},
@@ -260,7 +279,11 @@ def restore(
         document,
         "" if salvage is None else salvage_text(salvage),
         f"restored revision {revision} of cluster {header.cluster} as the new cluster {name}",
-        above and f"Its history begins at revision {revision + above}, so that no old revision is reused.",
+        is_raised
+        and f"Its history begins at revision {beginning.revision}, so that no old revision is reused.",
+        is_raised and beginning.describe_pause(),
+        raise_by == 0 and "It reuses the revisions after that one, so keep the old cluster's clients away.",
+        bool(fetchers) and f"Only node {min(members)} has the data at first: the others fetch it from there.",
         "Start its nodes:",
         *(f"  {command}" for command in commands),
         "Add the old nodes' other options, such as --direct-listen and --http-listen.",
@@ -268,6 +291,15 @@ def restore(
         operator and f"Use --identity {shown_path(operator)}. All other programs need new join tokens.",
         NO_IDENTITIES if operator is None and any(map(is_public, members.values())) else "",
     )
+
+
+def _revisions_skipped(file: Path, header: Header, revision: int, least: int | None) -> int:
+    """Return how far above ``revision`` a restored history begins. ``least`` is from --raise-revision."""
+    if least == 0:
+        return 0
+    earlier = restores.last_first_revision(header.cluster)
+    first = next_revision(header, time.time(), earlier, is_from_1_0=is_from_1_0(file))
+    return max(first - revision, least or 0)
 
 
 @contextmanager

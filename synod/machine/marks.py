@@ -1,11 +1,11 @@
 """What a machine knows about the revisions of the restored history that it follows.
 
-A restore must count from 1970 if an earlier one did (``journal.snapshots.restore``), and a mark does not say
+A restore must count from 1970 if an earlier one did (``snapshots.first_revision``), and a mark does not say
 so. The machine therefore lists the marks that it has seen with *short* revisions, which count from
 ``EPOCH_S``. Version 1.0 lists none. The list is not in ``machine.json``, which 1.0 would then refuse.
 """
 
-from journal.snapshots.restore import counts_from_epoch
+from journal.snapshots.first_revision import counts_from_epoch
 from journal.util.files import exists
 from synod.machine.folder import MachineFolder, replace_file
 from synod.machine.plan import Machine

@@ -27,11 +27,13 @@ from journal.security.access import find_access
 from journal.security.identity import Role, identity
 from journal.security.registrar import Registrar
 from journal.snapshots.file import reading
+from journal.snapshots.first_revision import REVISION_EXACT_BELOW
 from journal.snapshots.format import Header, read_end
 from journal.snapshots.restore import next_mark, restore
 from journal.space import Space
 from journal.status import NodeStatus
 from journal.util.files import exists
+from synod.admin import restores
 from synod.admin.members import ensure, settled, statuses_of
 from synod.admin.restored_keys import mismatch
 from synod.admin.snapshots import is_agent_alive
@@ -161,20 +163,25 @@ def is_half_done(folder: MachineFolder, backup: Backup) -> bool:
 
 
 def restore_node(
-    folder: MachineFolder, manager: Manager, backup: Backup, keys_dir: Path, unknown_tasks: UnknownTasks
-) -> None:
+    folder: MachineFolder,
+    manager: Manager,
+    backup: Backup,
+    keys_dir: Path,
+    unknown_tasks: UnknownTasks,
+    lock_ttl_s: float | None = None,
+) -> restores.Beginning:
     """Make this machine the only node of a new history with the content of a backup. It is not started."""
     machine, home, own_keys = folder.read(), folder.path / "node", folder.identity("node")
-    first_revision = 0
+    beginning, earlier = restores.Beginning(), restores.last_first_revision(machine.cluster)
 
     def check(space: Space) -> None:
-        nonlocal first_revision
-        first_revision = space.revision
+        nonlocal beginning
+        beginning = restores.beginning_of(space)
         if why := mismatch(space, machine.cluster, keys_dir):
             raise MachineError(why, "Nothing was restored.")
 
     node = (max(machine.node, backup.last_node) // NUMBERS_APART + 1) * NUMBERS_APART + 1
-    mark = next_mark(backup.header, machine.mark, time.time())
+    mark = next_mark(backup.header, machine.mark, time.time(), earlier)
     # Part of the first revision: no agent meets this history without it, or with what an earlier one said.
     word = Succession(successor=machine.cluster, unknown_tasks=unknown_tasks, said_at=time.time())
     disk.require_there(home)
@@ -189,10 +196,12 @@ def restore_node(
             check=check,
             is_presence=is_agent_alive,
             mark=mark,
-            counts_from_1970=marks.may_count_from_1970(folder, machine),
+            counts_from_1970=marks.may_count_from_1970(folder, machine) or earlier >= REVISION_EXACT_BELOW,
+            pause=restores.pause_of(lock_ttl_s),
             puts={keys.succession(machine.cluster): word.pack()},
         )
     )
+    restores.note_first_revision(machine.cluster, machine.cluster, beginning.revision)
     machine = _give_up_node(folder, manager)
     if not machine.roles and not keys_dir.resolve().is_relative_to(own_keys.resolve()):
         shutil.rmtree(own_keys, ignore_errors=True)  # of an attempt with other keys
@@ -203,6 +212,7 @@ def restore_node(
         )
         machine = machine.with_roles(*machine.wanted)
     folder.set_endpoints([machine.at(NODE_PORT)])
-    machine = marks.with_mark(folder, machine, mark, first_revision)
+    machine = marks.with_mark(folder, machine, mark, beginning.revision)
     folder.write(machine._replace(node=node, is_node_made=True, restoring=backup.id))
     disk.take_restored(home)
+    return beginning

@@ -17,6 +17,7 @@ from tests.sim import (
     planted_forwarding,
     planted_full_disks,
     planted_liveness,
+    planted_restores,
     planted_transactions,
     planted_turns,
 )
@@ -33,6 +34,7 @@ __all__ = [
     "planted_forwarding",
     "planted_full_disks",
     "planted_liveness",
+    "planted_restores",
     "planted_transactions",
     "planted_turns",
 ]

@@ -137,6 +137,8 @@ class Options(Settings):
     """Mean seconds between rollbacks of a disk to an earlier copy."""
     divergence: str = ""
     """How the nodes' histories part, if they do: ``put_back`` or ``wrong_fold`` (``divergence.py``)."""
+    story: str = ""
+    """A name from ``stories.STORIES``, to run in place of the usual workload."""
     full_disk_s: float = 0.0
     client_death_s: float = 0.0
     spoiled_max: int = 1
@@ -318,7 +320,23 @@ def draw(seed: int, *, pressure: bool | None = None, busy: bool = False) -> Opti
     if not busy:
         options = _with_wrong_clocks(options)
     options = with_scenarios(options, may_be_fleet=pressure is None)
-    return with_divergence(options) if pressure is None and not busy else options
+    return _maybe_a_story(with_divergence(options)) if pressure is None and not busy else options
+
+
+def _maybe_a_story(options: Options) -> Options:
+    """Replace some runs by a story, with the network's faults that they have drawn, and a few crashes."""
+    rng = random.Random(f"synod-sim/stories/{options.seed}")
+    story = rng.choices(("restores", "followers", ""), (4, 2, 94))[0]
+    if not story:
+        return options
+    kept = ("latency_s", "repeat", "reorder", "edge_repeat", "disk_s", "clock_rates")
+    faults = ("partition_s", "crash_s", "power_s", "pause_node_s", "transfer_s")
+    return replace(
+        Options(seed=options.seed, story=story, loss=min(options.loss, 0.03)),
+        nodes=rng.choice((3, 3, 5)) if story == "restores" else 3,
+        **{name: getattr(options, name) for name in kept},
+        **{name: 6.0 for name in faults if rng.random() < 0.3},
+    )
 
 
 def _with_disks_and_members(options: Options, rng: random.Random) -> Options:

@@ -37,7 +37,8 @@ from synod.testing.sim import determinism
 from synod.testing.sim.agenda import Line, Violation
 from synod.testing.sim.edge import DirectConnector, direct_connection
 from synod.testing.sim.host import Host
-from tests.sim import divergence, faults, imports, liveness, members
+from synod.testing.sim.observer import Observer
+from tests.sim import divergence, faults, imports, liveness, members, stories
 from tests.sim.options import Options
 from tests.sim.scenarios import run_scenarios
 from tests.sim.workload import client_config, run_client
@@ -69,10 +70,13 @@ class Result:
 def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> Result:
     """Run one simulation. Every failure is reported as a violation in the result."""
     world = World(options, trace=trace, digest=digest)
+    if options.story:
+        world.watch = Observer()  # type: ignore[assignment]
     began = time.process_time()
     virtual_s = 0.0
     with _format(options):
         phases = divergence.run_phases if options.divergence else _run_phases
+        phases = stories.tell_story if options.story else phases
         try:
             virtual_s = determinism.run(options.seed, partial(world.run, partial(phases, world)))
         except Exception as error:  # from the client library, trio or the simulator
@@ -80,7 +84,7 @@ def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> 
             world.violations.append(Violation(0.0, "a run ends without an exception", f"{error!r}\n{text}"))
     result = Result(options, world.violations, world.lines, virtual_s=virtual_s)
     result.counts = _counts(world)
-    if result.ok:
+    if result.ok and not options.story:
         _check_history(world, result)
     world.digest("end", [str(violation) for violation in result.violations])
     result.digest = world.hexdigest
@@ -419,6 +423,7 @@ SEEN = {
     "hung disks": "HUNG DISK",
     "lasting faults": "LASTING",
     "imports": "IMPORT",
+    "restores": "RESTORED",
     "wrong clocks": "WRONG CLOCK",
 }
 """Events that are counted for the coverage summary, each with the prefix of its log line."""
@@ -426,6 +431,8 @@ SEEN = {
 
 def _counts(world: World) -> dict[str, int]:
     seen = {name: sum(line.text.startswith(start) for line in world.lines) for name, start in SEEN.items()}
+    if world.options.story:
+        return seen
     return {
         **seen,
         "sent": world.network.sent,

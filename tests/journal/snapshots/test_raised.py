@@ -8,12 +8,12 @@ import pytest
 from journal.errors import RevisionCompacted, SnapshotDamaged
 from journal.offers import Expired, Offer, Put, Reason, Rejected
 from journal.snapshots.format import read_end
-from journal.snapshots.restore import past, reuses_address
+from journal.snapshots.restore import past
 from journal.storage.memory import MemoryStorage
 from journal.types import Revision
 from tests.journal.space.world import World
 
-from .test_whole import FIRST, save
+from .test_whole import save
 
 BY = 1_000
 
@@ -60,12 +60,9 @@ def test_restore_with_a_revision_bump_rejects_offers_and_reads_from_the_old_hist
     assert world.offer(Offer((Put(b"x", b""),)), client=b"new", first=1, base=2 + BY) == [4 + BY]
 
 
-def test_restore_detects_reuse_of_the_old_clusters_addresses(tmp_path: Path) -> None:
+def test_damaged_trailer_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "saved"
     save(old_world().storage, file)
-    [member] = FIRST.voters
-    assert reuses_address(file, ["other:1", member.endpoint])
-    assert not reuses_address(file, ["other:1"])
     data = file.read_bytes()
     for damaged in (data[:-1], data[:-1] + b"?", data[:40], b"", b"nothing of ours"):
         with pytest.raises(SnapshotDamaged):

@@ -4,9 +4,13 @@ import re
 import shutil
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from journal import sync
+from journal.client import ClientConfig
+from journal.recipes import lock
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.support.restored_nodes import started
@@ -51,14 +55,14 @@ def test_save_and_restore_into_a_new_cluster_at_two_points_in_time(
         while synod("put", "snap/c", "new", *there).code != 0:
             assert time.monotonic() < deadline
         assert synod("get", "snap/a", *there).out == "second"
-        assert synod("get", "snap/b", "--at", str(middle), *there).out == "1", "its history is there"
+        assert synod("get", "snap/b", "--at", str(middle), *there).code == 1, "revisions are raised"
         assert synod("get", "snap/a", "--endpoints", endpoints, "--cluster", cluster.cluster_id).code != 0
     checked = synod("verify", str(folder))
     assert checked.code == 0 and checked.out.count("no damage found") == 3
 
     past = synod(
         "snapshot", "restore", str(file), "--dir", str(tmp_path / "past"), "--revision", str(middle),
-        "--members", f"1=127.0.0.1:{ports[0]}",
+        "--members", f"1=127.0.0.1:{ports[0]}", "--raise-revision", "0",
     )  # fmt: skip
     [command] = re.findall(r"^  (synod node .*)$", past.out, re.M)
     name = command.split()[-1]
@@ -67,6 +71,39 @@ def test_save_and_restore_into_a_new_cluster_at_two_points_in_time(
         assert synod("get", "snap/a", *one).out == "first"
         assert synod("get", "snap/b", *one).out == "1"
         assert revision(synod("put", "snap/b", "2", *one).out) == middle + 1
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("here")
+def test_the_same_commands_on_several_machines_raise_the_fencing_token_each_time(
+    synod: Synod, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synod("put", "twice", "kept")
+    synod("snapshot", "save", file := str(tmp_path / "saved.synod"))
+    endpoints = [f"127.0.0.1:{port}" for port in free_ports(2)]
+    options = ("--cluster", "new", "--members", f"1={endpoints[0]},2={endpoints[1]}", "--lock-ttl", "0.5s")
+    tokens = []
+    for attempt in ("first", "second"):
+        commands = []
+        for node in ("2", "1"):
+            monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / f"machine-{node}"))
+            folder = str(tmp_path / attempt / node)
+            restored = synod("snapshot", "restore", file, "--dir", folder, "--only", node, *options, "--json")
+            assert (restored.json["begins_at"] is None) == (node == "2") and not synod("verify", folder).code
+            commands += restored.json["commands"]
+        with (
+            started(commands),
+            sync.connect(endpoints[1:], config=ClientConfig(timeout_s=READY_S)) as journal,
+        ):
+            with lock(journal, b"job") as held:
+                tokens.append(held.revision)
+            assert (record := journal.get(b"twice")) and record.value == b"kept"
+    assert 10**12 < tokens[0] < tokens[1] < 2**53
+
+    monkeypatch.setattr("synod.cli.restore_options.time", SimpleNamespace(time=lambda: time.time() - 3_600))
+    behind = ("snapshot", "restore", file, "--dir", str(tmp_path / "behind"))
+    assert "Set the clock" in synod(*behind).err
+    assert synod(*behind, "--raise-revision", "1", "--json").json["begins_at"] > tokens[1]
 
 
 @pytest.mark.slow

@@ -23,7 +23,8 @@ from journal.security.identity import Role
 from journal.security.keyring import Keyring
 from journal.security.registrar import Registrar
 from journal.security.vault import Vault
-from journal.snapshots.restore import EPOCH_S, RAISE_BY, REVISIONS_A_SECOND, next_mark
+from journal.snapshots.first_revision import EPOCH_S, REVISIONS_A_SECOND
+from journal.snapshots.restore import next_mark
 from journal.space import Space
 from journal.storage.identity import read_identity
 from journal.storage.leveldb import LevelDBStorage
@@ -135,7 +136,7 @@ def test_a_wrong_clock_neither_repeats_revisions_nor_spoils_the_mark(backup: res
     for revision, epoch_s in ((7, EPOCH_S), (10**13, EPOCH_S), (18 * 10**13 + 99_999, 0)):
         header = backup.header._replace(revision=Revision(revision), time_ms=1_800_000_000_000)
         first = (marked_at(next_mark(header, "", 5.0)) - epoch_s) * REVISIONS_A_SECOND
-        assert RAISE_BY * 0.99 < first - revision <= RAISE_BY
+        assert 0.99e9 < first - revision <= 1e9
     with pytest.raises(DataFolderError, match="clock is past the year 2128"):
         next_mark(backup.header, "", 5e9)
     with pytest.raises(DataFolderError, match="revision is too high"):

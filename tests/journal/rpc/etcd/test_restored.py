@@ -74,7 +74,7 @@ def test_a_mark_stays_later_than_that_of_a_backup_whose_restore_had_a_clock_far_
 
 def test_revisions_rise_when_a_history_that_version_1_0_restored_is_restored_again(tmp_path, monkeypatch):
     with monkeypatch.context() as earlier:
-        earlier.setattr("journal.snapshots.restore.EPOCH_S", 0)
+        earlier.setattr("journal.snapshots.first_revision.EPOCH_S", 0)
         first = restored(backed_up(), tmp_path / "first", 1_900_000_000)
     with closing(LevelDBStorage(first)) as storage:
         second = restored(storage, tmp_path / "second", 1_900_000_060)
