@@ -63,7 +63,7 @@ LEASE_REVOKE: Final = 7
 GROWING: Final = frozenset((PUT, ADJUST, SET_ADD, LEASE_GRANT))
 """The kinds of mutation that can add data, and so are refused while a disk is full."""
 WITHDRAWN_KEY: Final = b"synod/withdrawn"
-"""The key in the offer by which a client withdraws another (``client.submitter``). It is never set."""
+"""The key in the offer by which a client withdraws another (``WITHDRAWN``). It is never set."""
 
 _pack: Final = msgpack.Packer().pack
 """Like ``msgpack.packb``, but without creating a packer for each call."""
@@ -161,6 +161,15 @@ class Offer(NamedTuple):
     """Pairs of a key and the modification revision that it must have; 0 means that it must be absent."""
     at: int = 0
     label: str = ""
+
+
+WITHDRAWN: Final = Offer(
+    mutations=(Delete(WITHDRAWN_KEY), Adjust(WITHDRAWN_KEY, {"": 0})),
+    label="withdrawn by its client",
+)
+"""A placeholder that is sent under the id of an offer whose caller gave up, so that the original can no
+longer commit. It adjusts a key that it has just deleted, so the fold rejects it and records that under the
+id. The leader cannot reject it before proposing, since it contradicts nothing in the stored state."""
 
 
 def prefix_range(prefix: bytes) -> tuple[bytes, bytes]:

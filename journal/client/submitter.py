@@ -62,9 +62,8 @@ from journal.errors import (
 from journal.limits import FOLD_SESSION_WINDOW_OFFERS_MAX
 from journal.offers import (
     EXPIRED,
+    WITHDRAWN,
     WITHDRAWN_KEY,
-    Adjust,
-    Delete,
     Expired,
     Offer,
     Reason,
@@ -90,14 +89,6 @@ SWEEP_INTERVAL_S = 0.005
 MANY_OUTSTANDING_MAX = 8_192
 """Offers that one ``offer_many`` may have queued or in flight. A long list is enqueued in
 pieces, so that single offers do not wait behind all of it."""
-
-WITHDRAWN = Offer(
-    mutations=(Delete(WITHDRAWN_KEY), Adjust(WITHDRAWN_KEY, {"": 0})),
-    label="withdrawn by its client",
-)
-"""A placeholder that is sent under the id of an offer whose caller gave up, so that the original can no
-longer commit. It adjusts a key that it has just deleted, so the fold rejects it and records that under the
-id. The leader cannot reject it before proposing, since it contradicts nothing in the stored state."""
 
 _OFFER_PATH = re.compile(r"offers\[(\d+)\]\.?(.*)", re.DOTALL)
 _NOT_APPLIED = (NotLeader, NotSent, Overloaded, OfferInvalid, PermissionDenied, SpaceFull, WrongCluster)

@@ -171,7 +171,7 @@ TABLE: tuple[_Row, ...] = (
     _Row(JournalError, pb.ERROR_CODE_UNSPECIFIED, Status.INTERNAL),
 )
 
-_NEVER_PROPOSED = NotLeader | RevisionInFuture | OfferInvalid | Overloaded | SpaceFull | PermissionDenied
+NEVER_PROPOSED = NotLeader | RevisionInFuture | OfferInvalid | Overloaded | SpaceFull | PermissionDenied
 """Errors that guarantee that the offer was never proposed; any other leaves its outcome unknown."""
 _NOT_CONNECTED = "failed to connect to all addresses"
 """Prefix of grpcio's message for a call that found no connection. No status code identifies that
@@ -226,7 +226,7 @@ def pack_error(error: JournalError, *, taken_in: bool = False) -> pb.Error:
         packed.asked = error.lease
     elif isinstance(error, ChangeRefused | Unfinished):
         packed.slot = error.slot
-    packed.outcome_unknown = taken_in and not isinstance(error, _NEVER_PROPOSED)
+    packed.outcome_unknown = taken_in and not isinstance(error, NEVER_PROPOSED)
     return packed
 
 

@@ -12,7 +12,7 @@ from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.errors import Error
 from journal.rpc.etcd.kv import Kv
 from journal.rpc.etcd.leases import Leases
-from journal.rpc.etcd.locks import Contender
+from journal.rpc.etcd.locks import Contender, GivenUp
 from journal.rpc.etcd.members import Members
 from journal.rpc.etcd.watch import Watches
 from journal.rpc.methods import Method
@@ -94,6 +94,7 @@ class Api:
             "Election/Observe": self._observe,
         }
         self._open_streams = 0
+        self.given_up = GivenUp()
         assert {*self._unary, *self._streams, *_OF_CONTENDERS} == METHODS.keys()
 
     def serving(self, path: str, metadata: Mapping[str, str]) -> MethodHandler | None:

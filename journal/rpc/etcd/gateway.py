@@ -66,7 +66,10 @@ _NAMES: Final = {
     **{name.lower(): name for name in METHODS if name.startswith(("Lock/", "Election/"))},
 }
 _WAITING: Final = ("Lock/Lock", "Election/Campaign")
+_TIMEOUT: Final = re.compile(r"([0-9]{1,18})([HMSmun])")
+_TIMEOUT_UNITS_S: Final = {"H": 3600, "M": 60, "S": 1, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _HTTP_STATUSES: Final = {
+    Status.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
     Status.UNKNOWN: HTTPStatus.INTERNAL_SERVER_ERROR,
     Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
     Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
@@ -140,7 +143,10 @@ class Etcd(Api):
         if len(requests) > 1:
             raise invalid(f"expected one JSON object, got {len(requests)}")
         message = requests[0] if requests else method.request()
-        call = partial(bridge.host().run, self.call, name, needs_leader, message, request.caller)
+        serve = partial(self.call, name, needs_leader, message, request.caller)
+        if (timeout := request.headers.get("grpc-timeout")) is not None:
+            serve = partial(_within, _seconds(timeout), serve)
+        call = partial(bridge.host().run, serve)
         response = await (_while_connected(call) if name in _WAITING else call())
         if isinstance(response, LongRange):
             listed = _RangeBody(response, self._unsent)
@@ -274,6 +280,21 @@ class _Stream(_CountedBody):
     async def aclose(self) -> None:
         self.release()
         self._serving.cancel()
+
+
+def _seconds(timeout: str) -> float:
+    """Parse the header ``Grpc-Timeout``. Raises ``CallFailed``."""
+    if not (match := _TIMEOUT.fullmatch(timeout)):
+        raise invalid(f"Grpc-Timeout is {timeout[:40]!a}, not a number and a unit, such as 5S or 500m")
+    return int(match[1]) * _TIMEOUT_UNITS_S[match[2]]
+
+
+async def _within[T](timeout_s: float, serve: Callable[[], Awaitable[T]]) -> T:
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await serve()
+    except TimeoutError:
+        raise CallFailed(Status.DEADLINE_EXCEEDED, "context deadline exceeded") from None
 
 
 async def _while_connected[T](wait: Callable[[], Awaitable[T]]) -> T:

@@ -7,14 +7,18 @@ has ``{name}/{its lease in hex}``, and the oldest of these keys holds the lock, 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
+from functools import partial
 from typing import Any, Final, Protocol
 
 import grpc.aio
 
+from journal.node.lease.pause import is_paused
 from journal.offers import prefix_range
 from journal.rpc.call import CallFailed
 from journal.rpc.errors import Status
 from journal.rpc.etcd.backend import Backend
+from journal.rpc.etcd.doubts import WHEN_IN_DOUBT
+from journal.rpc.etcd.errors import Error
 from journal.rpc.pb import etcd_election_pb2 as election_pb
 from journal.rpc.pb import etcd_lock_pb2 as lock_pb
 from journal.rpc.pb import etcd_pb2 as pb
@@ -24,14 +28,34 @@ from journal.security.policy import Caller
 DEFAULT_TTL_S: Final = 60
 RETRY_S: Final = 0.2
 """The pause after a call that found no leader."""
-LEAVE_S: Final = 60.0
-"""How long to try to delete the key of a contender that has given up. It ends with its lease in any case."""
+GIVEN_UP_KEYS_MAX, GIVEN_UP_VERSIONS_MAX = 1_024, 256
+
+
+class GivenUp:
+    """Which versions of a key were put by this node's calls that have given up. If all were, no call holds
+    the lock through it. Only the keys of repeated calls stay here, and the oldest are forgotten."""
+
+    def __init__(self) -> None:
+        self._versions: dict[tuple[bytes, int], set[int]] = {}
+
+    def add(self, own: pb.KeyValue) -> int:
+        """Add the version ``own``. Return the highest one that is given up if all before it are, else 0."""
+        versions = self._versions.setdefault((own.key, own.create_revision), set())
+        if len(self._versions) > GIVEN_UP_KEYS_MAX:
+            del self._versions[next(iter(self._versions))]
+        if own.version <= GIVEN_UP_VERSIONS_MAX:
+            versions.add(own.version)
+        return len(versions) if len(versions) == max(versions, default=0) else 0
+
+    def forget(self, own: pb.KeyValue) -> None:
+        self._versions.pop((own.key, own.create_revision), None)
 
 
 class Services(Protocol):
     """The other services of this node: ``api.Api``."""
 
     backend: Backend
+    given_up: GivenUp
 
     async def call(self, name: str, needs_leader: bool, request: Any, caller: Caller) -> Any: ...
 
@@ -46,7 +70,7 @@ class Contender:
         self._needs_leader, self._caller = needs_leader, caller
 
     async def lock(self, request: lock_pb.LockRequest) -> lock_pb.LockResponse:
-        header, own = await self._acquire(request.name, request.lease, b"", "mutex")
+        header, own = await self._acquire(request.name, request.lease, None, "mutex")
         return lock_pb.LockResponse(header=header, key=own.key)
 
     async def unlock(self, request: lock_pb.UnlockRequest) -> lock_pb.UnlockResponse:
@@ -109,22 +133,28 @@ class Contender:
     # -- the queue --------------------------------------------------------------------------------
 
     async def _acquire(
-        self, name: bytes, lease: int, value: bytes, kind: str
+        self, name: bytes, lease: int, value: bytes | None, kind: str
     ) -> tuple[pb.ResponseHeader, pb.KeyValue]:
-        """Join the queue of ``name``, and wait to be its first. A call that fails or is cancelled leaves,
-        unless the outcome of its put is unknown: the key may then be that of another call, which holds."""
+        """Join the queue of ``name``, and wait to be its first. A call that fails or is cancelled leaves.
+        Without a ``value``, a key that exists keeps its own."""
+        backend = self._api.backend
+        backend.check_may_use(self._caller)
+        while is_paused(backend.node.space) and not self._edge.closing.done():  # noqa: ASYNC110  # rare
+            await asyncio.sleep(RETRY_S)
         lease = lease or (await self._call("Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=DEFAULT_TTL_S))).ID
-        key = b"%b/%x" % (name, lease)
-        # The key is put even if it exists. Its new revision keeps an earlier call, which the client has given
-        # up, from deleting it under this one.
-        joined = [
-            pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease)),
-            pb.RequestOp(request_range=pb.RangeRequest(key=key, keys_only=True)),
-            pb.RequestOp(request_range=_first(name, pb.RangeRequest.ASCEND, keys_only=True)),
-        ]
-        joining = self._edge.loop.create_task(self._call("KV/Txn", pb.TxnRequest(success=joined)))
+        in_doubt = self._edge.loop.create_future()
+
+        async def join() -> pb.TxnResponse:
+            WHEN_IN_DOUBT.set(partial(in_doubt.set_result, None))
+            joined: pb.TxnResponse = await self._call("KV/Txn", _joining(name, lease, value))
+            return joined
+
+        joining = self._edge.loop.create_task(join())
         try:
-            response = await asyncio.shield(joining)
+            await asyncio.wait((joining, in_doubt), return_when=asyncio.FIRST_COMPLETED)
+            if not joining.done():
+                raise Error.TIMED_OUT.failure()
+            response = joining.result()
             own, holder = _own_and_holder(response)
             return (response.header if own == holder else await self._wait(name, own, kind)), own
         except BaseException:
@@ -148,24 +178,28 @@ class Contender:
         raise CallFailed(Status.UNKNOWN, f"{kind}: session is expired")
 
     async def _leave(self, name: bytes, joining: Awaitable[pb.TxnResponse]) -> None:
-        """Delete the key that ``joining`` put, unless it has been put again since. If it existed before,
-        another call may be granted the lock through it, so it is deleted only while an older key exists."""
-        with suppress(CallFailed, TimeoutError):
+        """Delete the key that ``joining`` put, however long the cluster has no leader, unless it has been put
+        again since. If a call that has not given up put it before, that one may be granted the lock through
+        it, so it is deleted only while an older key exists."""
+        with suppress(CallFailed):
             own, holder = _own_and_holder(await joining)
             self._needs_leader = False
+            if version := self._api.given_up.add(own):
+                unused = _if_created(own.key, own.create_revision, _delete(own.key))
+                unused.compare.add(key=own.key, target="VERSION", version=version)
+                if (await self._call_patiently("KV/Txn", unused)).succeeded:
+                    self._api.given_up.forget(own)
+                return
             unchanged = pb.Compare(key=own.key, target="MOD", mod_revision=own.mod_revision)
             leave = pb.TxnRequest(compare=[unchanged], success=[_delete(own.key)])
             oldest = pb.RequestOp(request_range=_first(name, pb.RangeRequest.ASCEND, keys_only=True))
-            async with asyncio.timeout(LEAVE_S):
-                if own.version == 1:
-                    await self._call_patiently("KV/Txn", leave)
-                while own.version > 1 and holder.create_revision < own.create_revision:
-                    guarded = _if_created(holder.key, holder.create_revision, pb.RequestOp(request_txn=leave))
-                    guarded.failure.append(oldest)
-                    response = await self._call_patiently("KV/Txn", guarded)
-                    if response.succeeded or not response.responses[0].response_range.kvs:
-                        return
-                    holder = response.responses[0].response_range.kvs[0]
+            while holder.create_revision < own.create_revision:
+                guarded = _if_created(holder.key, holder.create_revision, pb.RequestOp(request_txn=leave))
+                guarded.failure.append(oldest)
+                response = await self._call_patiently("KV/Txn", guarded)
+                if response.succeeded or not response.responses[0].response_range.kvs:
+                    return
+                holder = response.responses[0].response_range.kvs[0]
 
     # -- the other services -----------------------------------------------------------------------
 
@@ -179,7 +213,8 @@ class Contender:
                 return await self._call(name, request)
             except CallFailed as failure:
                 is_refused = self._needs_leader and not self._api.backend.has_leader
-                if failure.status != Status.UNAVAILABLE or is_refused or self._edge.closing.done():
+                may_pass = failure.status == Status.UNAVAILABLE or failure.text == _OVERLOADED
+                if not may_pass or is_refused or self._edge.closing.done():
                     raise
             await asyncio.sleep(RETRY_S)
 
@@ -203,6 +238,7 @@ class Contender:
             serving.cancel()
 
 
+_OVERLOADED: Final = Error.TOO_MANY_REQUESTS.failure().text
 _LEAVING: Final[set[asyncio.Task[None]]] = set()
 """Tasks that outlive their calls. asyncio itself refers to a task only weakly."""
 
@@ -244,6 +280,27 @@ def _first(name: bytes, order: pb.RangeRequest.SortOrder, *, keys_only: bool = F
     return pb.RangeRequest(
         key=start, range_end=end, sort_target="CREATE", sort_order=order, limit=1, keys_only=keys_only
     )
+
+
+def _joining(name: bytes, lease: int, value: bytes | None) -> pb.TxnRequest:
+    """Return a Txn that puts a contender's key, and then reads it and the holder's.
+
+    The key is put even if it exists. Its new version keeps an earlier call, which the client has given up,
+    from deleting it under this one."""
+    key = b"%b/%x" % (name, lease)
+
+    def operations(put: pb.PutRequest) -> list[pb.RequestOp]:
+        return [
+            pb.RequestOp(request_put=put),
+            pb.RequestOp(request_range=pb.RangeRequest(key=key, keys_only=True)),
+            pb.RequestOp(request_range=_first(name, pb.RangeRequest.ASCEND, keys_only=True)),
+        ]
+
+    request = pb.TxnRequest(success=operations(pb.PutRequest(key=key, value=value or b"", lease=lease)))
+    if value is None:
+        request.compare.add(key=key, target="CREATE", create_revision=0)
+        request.failure.extend(operations(pb.PutRequest(key=key, ignore_value=True, lease=lease)))
+    return request
 
 
 def _own_and_holder(joined: pb.TxnResponse) -> tuple[pb.KeyValue, pb.KeyValue]:

@@ -7,14 +7,18 @@ keeps one id's offers in order, so those that may be slow go under other ids, an
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from random import SystemRandom
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from journal.errors import JournalError, OfferInvalid, PermissionDenied, SpaceFull
+from journal.errors import JournalError, OfferInvalid, Overloaded, PermissionDenied, SpaceFull, Unavailable
+from journal.intake.admission import Reply
 from journal.intake.compares import DEFERRED_AT
 from journal.limits import FOLD_SESSION_WINDOW_OFFERS_MAX
-from journal.offers import DeleteRange, LeaseRevoke, Offer, Put, Verdict, pack_batch, pack_offer
+from journal.offers import WITHDRAWN, DeleteRange, LeaseRevoke, Offer, Put, Verdict, pack_batch, pack_offer
+from journal.rpc.errors import NEVER_PROPOSED
+from journal.rpc.etcd.doubts import WHEN_IN_DOUBT
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
@@ -23,6 +27,7 @@ SESSIONS_MAX: Final = 256
 BATCH_OFFERS_MAX: Final = 256
 BATCH_BYTES: Final = 256 * 1024
 LARGE_VALUES_BYTES: Final = 4096
+WITHDRAW_AGAIN_S: Final = 0.2
 MUTATIONS_FEW: Final = 16
 ANONYMOUS_IDS: Final = 16
 """The ids for anonymous callers' offers that may be much work. Their connections are spread over these."""
@@ -34,6 +39,7 @@ class _Waiting(NamedTuple):
     sequence: int
     packed: bytes
     verdict: asyncio.Future[Verdict | JournalError]
+    when_in_doubt: Callable[[], None] | None
 
 
 class _Session:
@@ -62,7 +68,9 @@ class _Session:
 
     def add(self, offer: Offer, caller: Caller) -> asyncio.Future[Verdict | JournalError]:
         loop = self._edge.loop
-        waiting = _Waiting(self._next, pack_offer(self._next, offer), loop.create_future())
+        waiting = _Waiting(
+            self._next, pack_offer(self._next, offer), loop.create_future(), WHEN_IN_DOUBT.get()
+        )
         is_alone = offer.at == DEFERRED_AT or not (self._has_company or self._unanswered)
         self._unanswered[self._next] = None
         self._next += 1
@@ -95,15 +103,39 @@ class _Session:
                     self._edge.loop.call_soon(self._submit, [waiting], base, caller)
                 return
             for index, waiting in enumerate(batch):
+                if waiting.when_in_doubt is not None and not isinstance(result, list | NEVER_PROPOSED):
+                    waiting.when_in_doubt()
+                    self._edge.loop.call_soon(self._withdraw, waiting, base, caller)
+                    continue
                 del self._unanswered[waiting.sequence]
                 if not waiting.verdict.done():  # done: the call was cancelled
                     waiting.verdict.set_result(result[index] if isinstance(result, list) else result)
 
-        data = pack_batch(self._client, self._acked, base, [waiting.packed for waiting in batch])
+        self._send([waiting.packed for waiting in batch], base, caller, replied)
+
+    def _withdraw(self, waiting: _Waiting, base: int, caller: Caller) -> None:
+        """Use up the id of an offer whose outcome is unknown, or learn at which revision it committed."""
+
+        def replied(result: list[Verdict] | JournalError) -> None:
+            if isinstance(result, Unavailable | Overloaded | SpaceFull) and not self._edge.closing.done():
+                self._edge.loop.call_later(WITHDRAW_AGAIN_S, self._withdraw, waiting, base, caller)
+                return
+            del self._unanswered[waiting.sequence]
+            if not waiting.verdict.done():
+                verdict = result[0] if isinstance(result, list) else result
+                waiting.verdict.set_result(
+                    verdict if type(verdict) is int else Unavailable("it was withdrawn")
+                )
+
+        self._send([pack_offer(waiting.sequence, WITHDRAWN)], base, caller, replied)
+
+    def _send(self, offers: list[bytes], base: int, caller: Caller, reply: Reply) -> None:
         try:
-            self._edge.node.submit(data, replied, caller, forward=True)
+            self._edge.node.submit(
+                pack_batch(self._client, self._acked, base, offers), reply, caller, forward=True
+            )
         except JournalError as error:
-            replied(error)
+            reply(error)
 
 
 def _lane_of(offer: Offer, caller: Caller) -> int:

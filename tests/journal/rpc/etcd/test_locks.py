@@ -152,6 +152,41 @@ def test_json_calls_and_a_waiter_that_disconnects(service, name):
     assert queue(service, name) == []
 
 
+@pytest.mark.parametrize("path", ["/lock/lock", "/election/campaign"])
+def test_a_json_call_ends_at_its_timeout_and_leaves(service, name, path):
+    held = service(LockRequest(name=name, lease=grant(service)))
+    fields = {"name": b64encode(name).decode(), "lease": grant(service)}
+    with httpx.Client(base_url=f"http://{service.endpoint}/v3", trust_env=False, timeout=DEADLINE_S) as http:
+        late = http.post(path, json=fields, headers={"Grpc-Timeout": "200m"})
+        assert (late.status_code, late.json()["code"]) == (504, 4)
+        assert http.post(path, json=fields, headers={"Grpc-Timeout": "5 seconds"}).status_code == 400
+    until(lambda: queue(service, name) == [held.key])
+
+
+def test_a_repeated_lock_keeps_the_value_of_its_key(service, name):
+    request = LockRequest(name=name, lease=grant(service))
+    service.put(key := service(request).key, b"owner", lease=request.lease)
+    assert service(request).key == key and service.items(key, b"") == {key: b"owner"}
+
+
+@pytest.mark.parametrize("kind", [LockRequest, CampaignRequest])
+def test_a_call_that_fails_without_a_quorum_leaves_no_key(servers, name, kind):
+    """The leader has stored the key's entry, and commits it when its followers are back."""
+    _etcd, (leader, *_others), cluster = servers
+    with sync.connect(cluster.endpoints) as journal:
+        journal.transfer_leadership(NodeId(1))
+    request = kind(name=name, lease=grant(leader))
+    for node in (2, 3):
+        cluster.pause_node(node)
+    try:
+        assert leader.outcome(request)[0] == "UNAVAILABLE"
+    finally:
+        for node in (2, 3):
+            cluster.resume_node(node)
+    until(lambda: leader.put(b"back"), ignoring=(grpc.RpcError,))
+    until(lambda: not queue(leader, name), ignoring=(grpc.RpcError,))
+
+
 def test_a_waiter_keeps_its_place_when_the_leader_dies(servers, name):
     _etcd, (follower, *_others), cluster = servers
     with sync.connect(cluster.endpoints) as journal:
@@ -168,7 +203,7 @@ def test_a_waiter_keeps_its_place_when_the_leader_dies(servers, name):
 @on_a_node
 def test_a_waiter_reads_again_after_finding_no_leader(node, monkeypatch):
     async def call(self, name, request):
-        if name == "KV/Txn" and request.compare and failures:
+        if name == "KV/Txn" and request.compare and not request.failure and failures:
             raise failures.pop()
         return await original(self, name, request)
 
@@ -230,6 +265,26 @@ def test_a_late_call_leaves_only_if_its_key_has_not_become_the_holder(node, monk
     is_unlocked.set()
     until(lambda: left)
     assert queue(etcd, b"l") == [holder]
+
+
+@on_a_node
+def test_repeated_calls_that_all_gave_up_leave_even_if_their_key_has_become_the_holder(node, monkeypatch):
+    async def leave(self, name, joining):
+        leaving.append(True)
+        await asyncio.to_thread(is_unlocked.wait, DEADLINE_S)
+        await original(self, name, joining)
+
+    etcd, original, leaving, is_unlocked = node.etcd, locks.Contender._leave, [], threading.Event()
+    monkeypatch.setattr(locks.Contender, "_leave", leave)
+    held, request = etcd(LockRequest(name=b"l")), LockRequest(name=b"l", lease=grant(etcd))
+    calls = queued(etcd, request), etcd.begin(request)
+    until(lambda: etcd(pb.RangeRequest(key=b"l/%x" % request.lease)).kvs[0].version == 2)
+    for call in calls:
+        call.cancel()
+    until(lambda: len(leaving) == 2)
+    etcd(UnlockRequest(key=held.key))
+    is_unlocked.set()
+    until(lambda: not queue(etcd, b"l"))
 
 
 @on_a_node
