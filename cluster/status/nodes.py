@@ -13,6 +13,7 @@ from journal.types import NodeId
 PEER_SILENT_S = 10.0
 NAMES_SHOWN = 3
 DISK_ALARMS = ("disk_full", "disk_nearly_full")
+DIVERGENCE = {"diverged": ProblemType.NODE_DIVERGED, "disputed": ProblemType.NODE_DISPUTED}
 OTHER_ALARMS = tuple(name for name in ALARMS if name not in ("stopping", *DISK_ALARMS))
 
 
@@ -33,7 +34,8 @@ def of_nodes(statuses: Collection[NodeStatus], now: float) -> Iterator[Problem]:
             text = f"the disk of node {node} at {member.endpoint} is nearly full"
             yield ProblemType.NODE_DISK.of(node, text=text if is_low else "")
             for name in filter(alarms[node].__contains__, OTHER_ALARMS):
-                yield ProblemType.NODE.of(node, name, text=f"node {node}: {alarms[node][name]}")
+                problem_type = DIVERGENCE.get(name, ProblemType.NODE)
+                yield problem_type.of(node, name, text=f"node {node}: {alarms[node][name]}")
         else:
             yield from (
                 unknown.of(node, text=None) for unknown in (ProblemType.NODE_DISK, ProblemType.NODE_CLOCK)

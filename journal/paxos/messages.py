@@ -290,8 +290,8 @@ class Compare:
 
     common: ChainAt | None
     """The sender's chain at a slot that the receiver has folded too, if it knows one."""
-    is_upheld: bool
-    """True if a majority of the voters has the chain ``common``."""
+    upheld_by: tuple[NodeId, ...]
+    """The voters that have the chain ``common``, if they are a majority."""
     wants_reply: bool
     folded: ChainAt | None = _folded_field()
 
@@ -384,6 +384,8 @@ def message_bytes(message: Message) -> int:
         return 96 + len(message.argument) + len(message.caller)
     if isinstance(message, Forwarded):
         return 160 + len(message.result) + 2 * len(str(message.error or "").encode())
+    if isinstance(message, Compare):
+        return 192
     if isinstance(message, HeartbeatReply):
         return 144 + 32 * len(message.reached)
     return 144 if type(message) in CHAINED_MESSAGES else 96

@@ -14,6 +14,7 @@ to choose a second value, or if a node folds a wrong entry or state. They then d
   at that slot. It serves no client and does not lead. It still votes for, and sends entries to, the peers
   that it has no dispute with: one that lags must catch up before it can settle the matter.
 * **Outvoted** is a node that is shown another chain which a majority has. It stops participating for good.
+  It must first hear from each member of that majority, because meeting them may expose one as an old copy.
 
 Nothing is concluded from a slot that one side has trimmed, or from a peer of 1.1.0, which sends no chain.
 """
@@ -25,7 +26,7 @@ from typing import NamedTuple
 from journal.errors import RecordDamaged
 from journal.paxos.core import Paxos
 from journal.paxos.messages import ChainAt, Compare, Envelope
-from journal.paxos.quorum import quorum_reached
+from journal.paxos.quorum import is_quorum, quorum_reached
 from journal.ports import Log
 from journal.space import Space
 from journal.storage import Storage, Write
@@ -120,10 +121,11 @@ class ChainComparison:
             self._askers.add(sender)
             self.has_news = True
         common = message.common
-        if common is None or self._compare(sender, common, now) is not False or not message.is_upheld:
+        if common is None or self._compare(sender, common, now) is not False or not message.upheld_by:
             return
         is_removed = sender in self._core.newest_membership[1].retired
-        if not (self.outvoted_at or is_removed) and self._upheld_slot(now) < common.slot:
+        unheard = (self._core.endpoints.keys() & message.upheld_by) - self.disputes.keys()
+        if not (self.outvoted_at or is_removed or unheard) and self._upheld_slot(now) < common.slot:
             self.outvoted_at, self.has_news = common.slot, True
 
     def _compare(self, peer: NodeId, theirs: ChainAt, now: float) -> bool | None:
@@ -177,6 +179,10 @@ class ChainComparison:
         """Return the slot up to which a majority of the voters has this node's chain."""
         return quorum_reached(self._agreed_slots(now), self._core.membership.voter_ids, 0)
 
+    def _agreeing_voters(self, slot: int, now: float) -> set[NodeId]:
+        agreed = self._agreed_slots(now)
+        return {voter for voter in self._core.membership.voter_ids if agreed.get(voter, 0) >= slot}
+
     def _disputes_with_voters(self) -> dict[NodeId, Slot]:
         voters = self._core.membership.voter_ids
         return {peer: slot for peer, slot in self.disputes.items() if peer in voters}
@@ -190,10 +196,8 @@ class ChainComparison:
     def may_send_snapshot(self, now: float) -> bool:
         """Return whether more voters are known to agree with this node than to differ. A peer that installs
         its snapshot agrees with it blindly, which must not decide a dispute."""
-        disputes, agreed = self._disputes_with_voters(), self._agreed_slots(now)
-        slot = max(disputes.values(), default=0)
-        agreeing = [voter for voter in self._core.membership.voter_ids if agreed.get(voter, 0) >= slot]
-        return len(agreeing) > len(disputes)
+        disputes = self._disputes_with_voters()
+        return len(self._agreeing_voters(max(disputes.values(), default=0), now)) > len(disputes)
 
     # -- acting -------------------------------------------------------------------------
 
@@ -219,8 +223,10 @@ class ChainComparison:
         if self._chain_at(disputed := min(slot, self.disputes.get(peer, slot))) is not None:
             slot = disputed  # a majority reaches it sooner than the latest one
         if (chain := self._chain_at(slot)) is None:
-            return Compare(None, False, wants_reply)
-        return Compare(ChainAt(slot, chain), self._upheld_slot(now) >= slot, wants_reply)
+            return Compare(None, (), wants_reply)
+        agreeing = self._agreeing_voters(slot, now)
+        is_upheld = is_quorum(agreeing, self._core.membership.voter_ids)
+        return Compare(ChainAt(slot, chain), tuple(sorted(agreeing)) if is_upheld else (), wants_reply)
 
     # -- for the operator ---------------------------------------------------------------
 

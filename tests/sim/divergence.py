@@ -193,7 +193,9 @@ async def _put_back(world: World, rng: random.Random) -> None:
     bring_first = _take_away(world, first, rng)
     pivot.kill(power=True)
     pivot.put_back(copy)
-    world.watch.suspects = set(world.hosts)  # either side may win
+    # Either side may win, but not by the vote of an old copy over a node that can expose it.
+    witnesses = [host for host in first if len(others) == 2 and host.would_detect_rollback(pivot, copy)]
+    world.watch.suspects = world.hosts.keys() - {host.number for host in witnesses}
     pivot.start()
     bring_second()
     await _commit(world, [pivot, *second], rng.choice((1, 5, 40)))
@@ -238,7 +240,7 @@ async def _serves(world: World, host: Host) -> bool:
 
 
 def _is_blocked(node: Node, peers: Sequence[Node]) -> bool:
-    """Return whether ``node`` has accepted a value for its next slot that rules out each peer's chosen one."""
+    """Return whether ``node`` has accepted a value in its next slot that rules out the chosen ones."""
     held = node.parts.core.held(slot := Slot(node.parts.core.chosen + 1))
     chosen = [
         record

@@ -88,14 +88,14 @@ class ChainAt(_message.Message):
     def __init__(self, slot: _Optional[int] = ..., chain: _Optional[bytes] = ...) -> None: ...
 
 class Compare(_message.Message):
-    __slots__ = ("common", "is_upheld", "wants_reply")
+    __slots__ = ("common", "upheld_by", "wants_reply")
     COMMON_FIELD_NUMBER: _ClassVar[int]
-    IS_UPHELD_FIELD_NUMBER: _ClassVar[int]
+    UPHELD_BY_FIELD_NUMBER: _ClassVar[int]
     WANTS_REPLY_FIELD_NUMBER: _ClassVar[int]
     common: ChainAt
-    is_upheld: bool
+    upheld_by: _containers.RepeatedScalarFieldContainer[int]
     wants_reply: bool
-    def __init__(self, common: _Optional[_Union[ChainAt, _Mapping]] = ..., is_upheld: _Optional[bool] = ..., wants_reply: _Optional[bool] = ...) -> None: ...
+    def __init__(self, common: _Optional[_Union[ChainAt, _Mapping]] = ..., upheld_by: _Optional[_Iterable[int]] = ..., wants_reply: _Optional[bool] = ...) -> None: ...
 
 class Ballot(_message.Message):
     __slots__ = ("round", "node")

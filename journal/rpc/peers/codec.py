@@ -187,9 +187,9 @@ def _pack_body(message: messages.Message) -> px.Envelope:
             return px.Envelope(show=px.Show(first=first, last=last))
         case messages.Shown(entries):
             return px.Envelope(shown=px.Shown(entries=_values(entries)))
-        case messages.Compare(common, is_upheld, wants_reply):
+        case messages.Compare(common, upheld_by, wants_reply):
             chain = px.ChainAt(slot=common.slot, chain=common.chain) if common else None
-            return px.Envelope(compare=px.Compare(common=chain, is_upheld=is_upheld, wants_reply=wants_reply))
+            return px.Envelope(compare=px.Compare(common=chain, upheld_by=upheld_by, wants_reply=wants_reply))
         case messages.Trimmed(first, chosen):
             return px.Envelope(trimmed=px.Trimmed(first=first, chosen=chosen))
         case messages.SnapshotAsk(view, after):
@@ -265,7 +265,9 @@ _DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
     "take_over": lambda m: messages.TakeOver(_unpack_ballot(m.ballot), Slot(m.chosen)),
     "show": lambda m: messages.Show(Slot(m.first), Slot(m.last)),
     "shown": lambda m: messages.Shown(_unpack_values(m.entries)),
-    "compare": lambda m: messages.Compare(_unpack_chain(m.common), m.is_upheld, m.wants_reply),
+    "compare": lambda m: messages.Compare(
+        _unpack_chain(m.common), tuple(map(NodeId, m.upheld_by)), m.wants_reply
+    ),
     "trimmed": lambda m: messages.Trimmed(Slot(m.first), Slot(m.chosen)),
     "snapshot_ask": lambda m: messages.SnapshotAsk(m.view, m.after),
     "snapshot_chunk": lambda m: messages.SnapshotChunk(m.view, m.after, m.records, m.end, m.checksum),

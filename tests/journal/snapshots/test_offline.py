@@ -47,6 +47,12 @@ def test_offline_snapshot_combines_entries_from_several_directories(tmp_path: Pa
     assert (salvage.header.revision, salvage.undecided, salvage.others, salvage.damaged) == (8, 3, (), None)
 
 
+def test_directories_with_different_histories_are_not_merged(tmp_path: Path) -> None:
+    one, two = made(tmp_path / "one", 1, folded=5), made(tmp_path / "two", 2, folded=3, put=b"other")
+    with pytest.raises(DataFolderError, match="hold different histories at slot 3"):
+        save(tmp_path / "file", one, two)
+
+
 def test_outdated_copy_of_a_data_directory_does_not_count_towards_a_surviving_majority(
     tmp_path: Path,
 ) -> None:

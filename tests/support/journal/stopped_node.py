@@ -21,7 +21,14 @@ THREE = Membership(members(1, 2, 3))
 
 
 def made(
-    path: Path, node: int, *, folded: int, accepted: int = 0, cluster: str = "c", round_: int = 1
+    path: Path,
+    node: int,
+    *,
+    folded: int,
+    accepted: int = 0,
+    cluster: str = "c",
+    round_: int = 1,
+    put: bytes = b"1",
 ) -> Path:
     """Create a node's directory with ``folded`` slots and ``accepted`` more, each holding one put."""
 
@@ -29,7 +36,7 @@ def made(
         storage = await open_folder(path, cluster=cluster, node=NodeId(node), create=True, first=THREE)
         space, log = Space(storage), LogStore(storage, Limits())
         for slot in range(1, folded + accepted + 1):
-            value = entry(batch(Offer(mutations=(Put(b"k%d" % slot, b"%d" % round_),))))
+            value = entry(batch(Offer(mutations=(Put(b"k%d" % slot, put),))))
             record = AcceptedValue(Slot(slot), Ballot(round_, NodeId(1)), value)
             writes = log.writes_for(Effects(promised=record.ballot, accepted=[record]))
             if slot <= folded:
