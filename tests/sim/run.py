@@ -17,7 +17,9 @@ import journal.node.fold.summarizer
 import journal.node.fold.tails
 import journal.space.copies
 import journal.space.dead_ranges
+import journal.space.leases
 import journal.space.live
+import journal.space.moves
 import journal.space.recent
 import journal.space.sessions
 import journal.space.spans
@@ -118,6 +120,14 @@ def _format(options: Options) -> Iterator[None]:
         (journal.node.disk.maintenance, "COPY_ROUND_S", (0.1, 2.0, 0.5)[options.seed // 3 % 3]),
         (journal.space.versions, "TOMBSTONES_CACHED_MAX", (0, 16_384, 3)[options.seed // 2 % 3]),
     ]
+    if options.seed % 5 in (1, 3):  # every old value of a slot that is folded in steps moves on its own
+        constants += [
+            (journal.space.moves, "KEPT_BYTES_MAX", 0),
+            (journal.space.moves, "VALUE_BYTES_MIN", 0),
+            (journal.space.moves, "BATCH_BYTES", 1),
+            (journal.space.leases, "SMALL_BYTES", 50),
+            (journal.space.versions, "READ_BYTES_MAX", 300),
+        ]
     if options.seed % 3 == 2:  # a run is too short for filtered tails to meet a summary of the usual size
         constants += [
             (journal.node.fold.summarizer, "RUN_SLOTS_MIN", 2),
