@@ -67,8 +67,8 @@ def test_without_a_majority_none_serves_and_the_advice_restores_either_history(
     c.kill(2)
     cluster.start_node(1)
     until(lambda: alarms(c, 1)[:1] == alarms(c, 3)[:1] == ["disputed"], "both stop serving")
-    for node in (1, 3):
-        assert_serves_nothing(view(c, node).endpoint)
+    for number in (1, 3):
+        assert_serves_nothing(view(c, number).endpoint)
 
     status, quorum = synod("status", *here), synod("quorum", *here)
     assert (status.code, quorum.code) == (3, 3)
@@ -86,8 +86,11 @@ def test_without_a_majority_none_serves_and_the_advice_restores_either_history(
         "snapshot", "restore", file, "--dir", str(tmp_path / "new"), "--members", f"1={endpoint}"
     )
     [start] = re.findall(r"synod (node .*)", restored.out)
-    with synod_process(*start.split()), connect([endpoint], config=PATIENT) as journal:
-        assert journal.get(b"owner").value == b"alice"
+    with synod_process(*start.split()) as node, connect([endpoint], config=PATIENT) as journal:
+        try:
+            assert journal.get(b"owner").value == b"alice"
+        finally:
+            node.kill()
 
 
 def test_outvoted_node_rejoins_and_keeps_its_directory(
