@@ -86,7 +86,7 @@ def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> 
             world.violations.append(Violation(0.0, "a run ends without an exception", f"{error!r}\n{text}"))
     result = Result(options, world.violations, world.lines, virtual_s=virtual_s)
     result.counts = _counts(world)
-    if result.ok and not options.story:
+    if result.ok and not (options.story or options.divergence):
         _check_history(world, result)
     world.digest("end", [str(violation) for violation in result.violations])
     result.digest = world.hexdigest
