@@ -100,7 +100,7 @@ PARTS = (
                 "journal/errors.py",
                 (
                     *("JournalError", "Unavailable", "Overloaded", "OfferInvalid", "InvalidRequest"),
-                    *("RevisionCompacted", "RevisionInFuture", "WrongCluster"),
+                    *("RevisionCompacted", "RevisionInFuture", "WrongCluster", "LeasesPaused"),
                 ),
             ),
         ),
