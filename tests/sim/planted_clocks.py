@@ -8,7 +8,8 @@ from journal.node.fold.retention import HistoryAges
 from journal.node.loop import NodeLoop
 from tests.sim.hunt import mutant, only
 
-WRONG_CLOCKS = only("wrong_clock_s=0.5 retain_s=3 election_timeout_s=0.3 down_s=0.2 clients=1 tails=0")
+SETTINGS = "wrong_clock_s=0.3 retain_s=3 down_s=0.02 clients=1 workers=1 tails=0 storm_s=6"
+WRONG_CLOCKS = only(f"{SETTINGS} election_timeout_s=0.2")
 
 
 @mutant(20, shape=WRONG_CLOCKS)
@@ -28,9 +29,7 @@ def takes_the_fastest_clock_for_the_majoritys(patch: pytest.MonkeyPatch) -> None
     patch.setattr(clock, "majority_bounds", lambda times, _voters: clock.Bounds(max(times), max(times)))
 
 
-@mutant(
-    20, shape=only("wrong_clock_s=0.5 retain_s=3 election_timeout_s=0.3 down_s=0.02 clients=1 power_s=0.7")
-)
+@mutant(50, shape=only(f"{SETTINGS} election_timeout_s=0.5 power_s=1"))
 def dates_entries_before_it_has_compared_clocks(patch: pytest.MonkeyPatch) -> None:
     def note_role(self, now):
         self._compare_clocks = lambda: None

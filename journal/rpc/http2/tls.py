@@ -166,5 +166,6 @@ class ClientTlsSession(TlsSession):
             return f"its certificate is not trusted by {self._identity}: {error.verify_message}"
         if "ALERT" in reason and any(word in reason for word in _ABOUT_CERTIFICATES):
             alert = reason.lower().replace("_", " ")
-            return f"it does not accept the certificate of {self._identity}: {alert}"
+            hint = "; by this machine's clock it has not, so check both clocks" if "EXPIRED" in reason else ""
+            return f"it does not accept the certificate of {self._identity}: {alert}{hint}"
         return ""

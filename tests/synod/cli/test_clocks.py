@@ -18,7 +18,10 @@ from botocore.exceptions import ClientError
 from cluster import keys, offers
 from cluster.records import QueuedRun, Schedule, ScheduleProgress, TaskStatus
 from journal.offers import prefix_range
+from journal.security.authority import LIFE
+from journal.security.credentials import Credentials
 from journal.sync import connect
+from synod.admin.enrolment import make_authority
 from synod.local.state import free_ports
 from tests.support.metrics import ROOT, fetch
 from tests.support.paced import until
@@ -192,7 +195,10 @@ def test_beside_one_node_a_process_that_starts_with_a_wrong_clock_waits_and_reco
 
 @pytest.mark.long
 def test_beside_three_nodes_processes_with_wrong_clocks_go_by_the_majoritys_time(machines, tmp_path):
-    machines.nodes(MONTH_S, None, None)
+    wrong, right, _ = machines.nodes(MONTH_S, None, None)
+    wrong.logged("30 days ahead of the journal's; using the journal's time")
+    assert "synod_clock_agrees 0" in fetch(wrong.http, "/metrics")[1]
+    until(lambda: "synod_clock_agrees 1" in fetch(right.http, "/metrics")[1])
     machines.schedule("late", changed_at=time.time() - 120)
     scheduler = machines.start("scheduler", offset_s=MONTH_S)
     options = ("--dir", str(tmp_path / "agent"), "--task-subnet", "off", "--dns", "off")
@@ -219,6 +225,19 @@ def test_beside_three_nodes_processes_with_wrong_clocks_go_by_the_majoritys_time
     assert [is_now(status.stopped_at or 0) for status in statuses()] == [True, True]
     until(lambda: machines.warnings().count("clock") == 3)
     assert "node 1: its clock is 30 days ahead of the other nodes'" in machines.synod("status")
+
+
+@pytest.mark.slow
+def test_running_node_signs_its_certificate_once_its_clock_has_passed_the_expiry(machines, tmp_path):
+    endpoint, folder = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "node"
+    make_authority("clocks", 1, "127.0.0.1", folder / "identity", "admin", tmp_path / "admin", LIFE)
+    own = ("--node", "1", "--dir", str(folder), "--listen", endpoint, "--members", f"1={endpoint}")
+    node = machines.start("node", "--create", *own, "--cluster", "clocks", *FAST, offset_s=0)
+    node.logged("leader.elected")
+    node.set_clock(12 * MONTH_S)
+    node.logged("identity.signed")
+    life = Credentials(folder / "identity").life
+    assert life.includes(time.time()) and life.includes(time.time() + 12 * MONTH_S)
 
 
 @pytest.mark.long

@@ -97,6 +97,7 @@ async def test_links_report_connection_state_and_round_trip(dead_endpoint) -> No
         good, bad = one.transport.links()[NodeId(2)], one.transport.links()[NodeId(3)]
         assert good.connected and good.why == "" and good.heard_ago_s is not None
         assert good.round_trip_s is not None and 0 < good.round_trip_s < 5
+        assert good.clock_s is not None and bad.clock_s is None
         assert not bad.connected and bad.why and bad.heard_ago_s is None and bad.round_trip_s is None
         assert one.got == [] and two.got == [], "pings are not delivered to the node"
 
