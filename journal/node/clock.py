@@ -24,7 +24,7 @@ class JournalClock:
         """The bounds at the last comparison, minus the monotonic clock."""
         self._is_certain = False
         """True once a majority has agreed. From then on the clock that did not jump wins a dispute."""
-        self._logged_problem = False
+        self._logged = ""
 
     def _own_s(self) -> float:
         return self._clock.wall_ms() / 1000
@@ -69,7 +69,7 @@ class JournalClock:
         own, (earliest, latest) = self._own_s(), self.bounds()
         if earliest != latest:
             other = earliest if agree(own, latest) else latest
-            return f"this machine's clock is {skew_text(own - other)} a peer's, and either may be wrong"
+            return f"this machine's clock is {skew_text(own - other)} a peer's; either may be wrong"
         if not agree(own, latest):
             skew = f"this machine's clock is {skew_text(own - latest)} the journal's"
             return f"{skew}; using the journal's time until it is corrected"
@@ -77,8 +77,9 @@ class JournalClock:
 
     def _log_change(self) -> None:
         problem = self.problem()
-        if problem and not self._logged_problem:
-            self._log.warning("clock.skewed", reason=problem)
-        elif self._logged_problem and not problem:
-            self._log.info("clock.agrees")
-        self._logged_problem = bool(problem)
+        if problem.partition(";")[2] != self._logged.partition(";")[2]:  # not for each second of drift
+            if problem:
+                self._log.warning("clock.skewed", reason=problem)
+            else:
+                self._log.info("clock.agrees")
+        self._logged = problem
