@@ -220,8 +220,8 @@ class ChainComparison:
 
     def _compare_for(self, peer: NodeId, wants_reply: bool, now: float) -> Compare:
         slot = min(self._space.applied, self._reported.get(peer, Slot(0)))
-        if (upheld := self._upheld_slot(now)) >= self.disputes.get(peer, inf):
-            slot = min(slot, Slot(int(upheld)))
+        if self._chain_at(disputed := min(slot, self.disputes.get(peer, slot))) is not None:
+            slot = disputed  # a majority reaches it sooner than the latest one
         if (chain := self._chain_at(slot)) is None:
             return Compare(None, (), wants_reply)
         agreeing = self._agreeing_voters(slot, now)

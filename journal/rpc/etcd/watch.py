@@ -8,7 +8,7 @@ watches. The one that is furthest behind goes first, so that they join up and sh
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, NamedTuple
@@ -22,8 +22,10 @@ from journal.rpc.etcd.errors import Error
 from journal.rpc.etcd.events import Cursor, Events, Response, WatchSpec
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.edge import BidiStream
+from journal.rpc.server.held_runs import HeldRun
 from journal.rpc.server.runs import RUN_BYTES, Run, Runs
 from journal.rpc.server.shares import Share
+from journal.space.passes import CHANGE_BYTES
 from journal.types import Revision
 from journal.util.lazy import dataclass
 
@@ -54,6 +56,14 @@ class _Events(NamedTuple):
 
     response: Response | None
     rest: Iterator[Response | None] | None
+    run: HeldRun | None = None
+    """The commits that ``rest`` keeps in memory. Only a chunk's first step has this."""
+
+
+def _run_of(chunk: TailChunk) -> HeldRun:
+    changes = [change for commit in chunk.commits for change in commit.changes]
+    size = sum([CHANGE_BYTES + len(key) + len(value or b"") for key, value, _lease in changes])
+    return HeldRun(id(changes[-1]) if changes else 0, size)  # watches that share a decoded slot have the same
 
 
 def _step(rest: Iterator[Response | None]) -> _Events:
@@ -279,7 +289,8 @@ class _Stream:
             watcher.cursor.revision = response.seen
             return self._continue(iter([response]), share)
         chunk = runs.take(watch, content, RUN_BYTES, searches=share is self._edge.shares.catch_up)
-        return self._continue(self._responses(watcher, content, chunk), share)
+        events = self._continue(self._responses(watcher, content, chunk), share)
+        return events if events.rest is None else events._replace(run=_run_of(chunk))
 
     def _reuse(self, watch: Watch, content: WatchSpec) -> Response | None:
         """Return the next response of ``watch`` if another watch has built it, and move the watch past it."""
@@ -309,34 +320,45 @@ class _Stream:
 
     async def _send_events(self, watch_id: int, share: Share, reading: asyncio.Future[_Events]) -> None:
         """Send the events that ``reading`` yields; cancel the watch if they are compacted or too large."""
-        watcher, budget = self._watchers[watch_id], self._edge.send_budgets[share]
-        watch, connection = watcher.watch, self._conversation.caller.address
-        is_mid_revision = False
         try:
-            response, rest = await reading
-            while response is not None or rest is not None:
-                if response is not None:
-                    if not budget.admit(watch, connection, response.size):
-                        self._release_budget(watch)  # it may have a share from before it fell behind
-                        granted = budget.wait(watch, connection, response.size)
-                        if not is_mid_revision:
-                            self._set_aside(watch_id, response.first, granted)
-                            return
-                        await granted  # clients expect no other response between fragments
-                    watcher.is_idle, is_mid_revision = False, response.fragment
-                    await self._conversation.write(self._encode(watch_id, response))
-                    budget.note_taken(watch, connection)
-                if rest is None:
-                    break
-                if not is_mid_revision:
-                    self._release_budget(watch)
-                response, rest = await share.submit_first(partial(self._continue, rest, share))
-            self._release_budget(watch)
-            watch.delivered()
+            events = await reading
+            if events.run is None:
+                await self._send_rest(watch_id, share, events, lambda: None)
+            else:
+                async with self._edge.held_runs.holding(events.run) as note_progress:
+                    await self._send_rest(watch_id, share, events, note_progress)
         except RevisionCompacted:
             await self._cancel(watch_id, compact_revision=self._oldest_start)
         except CallFailed as failure:
             await self._cancel(watch_id, cancel_reason=failure.text)
+
+    async def _send_rest(
+        self, watch_id: int, share: Share, events: _Events, note_progress: Callable[[], None]
+    ) -> None:
+        watcher, budget = self._watchers[watch_id], self._edge.send_budgets[share]
+        watch, connection = watcher.watch, self._conversation.caller.address
+        is_mid_revision = False
+        response, rest, _run = events
+        while response is not None or rest is not None:
+            if response is not None:
+                if not budget.admit(watch, connection, response.size):
+                    self._release_budget(watch)  # it may have a share from before it fell behind
+                    granted = budget.wait(watch, connection, response.size)
+                    if not is_mid_revision:
+                        self._set_aside(watch_id, response.first, granted)
+                        return
+                    await granted  # clients expect no other response between fragments
+                watcher.is_idle, is_mid_revision = False, response.fragment
+                await self._conversation.write(self._encode(watch_id, response))
+                budget.note_taken(watch, connection)
+            if rest is None:
+                break
+            note_progress()
+            if not is_mid_revision:
+                self._release_budget(watch)
+            response, rest, _run = await share.submit_first(partial(self._continue, rest, share))
+        self._release_budget(watch)
+        watch.delivered()
 
     def _set_aside(self, watch_id: int, first: Revision, granted: asyncio.Future[None]) -> None:
         """Make a watch read again from revision ``first`` once ``granted`` is done. Thousands of watches may

@@ -45,7 +45,7 @@ class Duplex[Reply]:
         self._weight = 0  # total weight of _ready
         self._ending = False  # no more requests will be read
         self._closed = False
-        self._failure: JournalError | None = None
+        self._failure: asyncio.Future[JournalError] = edge.loop.create_future()
         self._wake_writer = asyncio.Event()
         self._wake_reader = asyncio.Event()
 
@@ -63,19 +63,28 @@ class Duplex[Reply]:
             await self._edge.accept(self._context)
             await self._run()
         finally:
-            self._closed = True
-            self._edge.unsent_offers -= self._weight
+            self._close()
+
+    def _close(self) -> None:
+        """Drop the unsent responses, and those that are still to come."""
+        self._closed = True
+        self._edge.unsent_offers -= self._weight
+        self._ready.clear()
+        self._weight = 0
 
     async def _run(self) -> None:
         edge = self._edge
         reader = edge.loop.create_task(self._read())
         writer = edge.loop.create_task(self._write())
         try:
-            await asyncio.wait({reader, writer, edge.closing}, return_when=asyncio.FIRST_COMPLETED)
-            if reader.done() and not writer.done() and not edge.closing.done():
+            ends: set[asyncio.Future[Any]] = {writer, edge.closing, self._failure}
+            await asyncio.wait({reader, *ends}, return_when=asyncio.FIRST_COMPLETED)
+            if not any(end.done() for end in ends):
                 reader.result()
                 self._end()
-                await asyncio.wait({writer, edge.closing}, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            if self._failure.done():  # at once: the writer may wait for ever for a client that does not read
+                raise self._failure.result()
             if not writer.done():
                 # The node has stopped, so every request in flight has its response. Flush them.
                 reader.cancel()
@@ -84,8 +93,6 @@ class Duplex[Reply]:
                 await asyncio.wait({writer}, timeout=_LINGER_S)
                 raise edge.stopping()
             writer.result()
-            if self._failure is not None:
-                raise self._failure
         finally:
             await _ended(reader, writer)
 
@@ -120,11 +127,12 @@ class Duplex[Reply]:
         edge.unsent_offers += weight
         limit = edge.limits.unsent_offers_max
         if edge.unsent_offers > limit and self._weight > limit // edge.streams:
-            self._failure = Overloaded("unsent_offers_max", limit, 1_000)
+            self._failure.set_result(Overloaded("unsent_offers_max", limit, 1_000))
+            self._close()
         self._wake_writer.set()
 
     async def _write(self) -> None:
-        while self._failure is None:
+        while not self._closed:
             if self._ready:
                 message = self._pack(self._next_items())
                 self._wake_reader.set()

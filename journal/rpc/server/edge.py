@@ -30,6 +30,7 @@ from journal.model.witness import read_witness
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server.held_runs import HeldRuns
 from journal.rpc.server.reply_pacing import ReplyPacing
 from journal.rpc.server.send_budget import BUDGET_DIVISOR, SendBudget, SlowReaders
 from journal.rpc.server.shares import ReaderShares
@@ -164,6 +165,7 @@ class Edge:
         self.unsent_bytes: Callable[[], int] = lambda: 0
         """Returns the bytes of responses and stream messages buffered on all connections."""
         self.replies = ReplyPacing()
+        self.held_runs = HeldRuns(self.loop.time, limits.direct_stream_bytes_max)
         self.direct_port = 0
         """The port of ``--direct-listen``, or 0. Released clients read it from the status."""
         self.audit = Audit(None)

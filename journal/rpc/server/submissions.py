@@ -42,10 +42,11 @@ def _weight(result: list[Verdict] | JournalError, packed: bool, values: bool) ->
     """Estimate a result's size in a response, in units of one accepted offer."""
     if not isinstance(result, list):
         return 1
-    if packed or Rejected not in map(type, result):
+    if Rejected not in map(type, result):
         return len(result)
     # A typed receipt contains its key and the winning offer's label twice: as fields and in its message.
-    size = sum(2 * (len(item.key) + len(item.label)) for item in result if isinstance(item, Rejected))
+    copies = 1 if packed else 2
+    size = sum(copies * (len(item.key) + len(item.label)) for item in result if isinstance(item, Rejected))
     return len(result) + (size + values * _RECEIPT_VALUES_BYTES_MAX) // _BYTES_PER_WEIGHT
 
 

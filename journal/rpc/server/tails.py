@@ -25,6 +25,7 @@ from journal.rpc.codec import pack_record
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.call_memory import CallMemory
 from journal.rpc.server.edge import Edge, Writer
+from journal.rpc.server.held_runs import HeldRun
 from journal.rpc.server.runs import Run, Runs
 from journal.rpc.server.tail_encoding import CHANGE_BYTES, fitting, typed_changes, typed_commits
 from journal.types import Revision
@@ -182,11 +183,15 @@ class Tails:
             granted = budget.wait(writer, writer.caller.address, size)
             await self._await_share(granted, partial(self._idle_message, waiter), progress_s, writer)
             return
-        for last, body in pieces:
-            message = self._message(waiter.sent, last, body)
-            self._progress.note_sent(waiter, last)
-            await writer.write(message)
+        if len(pieces) == 1:
+            await writer.write(self._message_of(pieces[0], waiter))
             budget.note_taken(writer, writer.caller.address)
+        elif pieces:
+            async with edge.held_runs.holding(HeldRun(id(pieces), size)) as note_progress:
+                for piece in pieces:
+                    await writer.write(self._message_of(piece, waiter))
+                    budget.note_taken(writer, writer.caller.address)
+                    note_progress()
         self._release_budget(writer)
         if not pieces and waiter.sent < read_to and waiter.has_waited:
             message = self._message(waiter.sent, read_to)
@@ -195,6 +200,12 @@ class Tails:
         elif not pieces:  # nothing matched, and this may repeat for long: yield to other tasks
             waiter.is_due = waiter.is_due or waiter.sent < read_to
             await asyncio.sleep(0)
+
+    def _message_of(self, piece: Piece, waiter: _TailWaiter) -> bytes:
+        """Return the message of a tail's next piece, and note that it is sent."""
+        message = self._message(waiter.sent, piece.last, piece.body)
+        self._progress.note_sent(waiter, piece.last)
+        return message
 
     def _release_budget(self, writer: Writer) -> None:
         for budget in self._edge.send_budgets.values():  # it may have fallen behind while it waited

@@ -1,17 +1,17 @@
 """The limits on reads, on open calls and connections, and on what clients leave unread."""
 
 import resource
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import grpc
 
-from journal.limits import KEY_BYTES_MAX, Limits
-from journal.offers import Offer, Put, prefix_range
+from journal.limits import FOLD_LEASE_KEYS_MAX, KEY_BYTES_MAX, Limits
+from journal.offers import LeaseGrant, LeaseRevoke, Offer, Put, prefix_range
 from journal.rpc import methods
 from journal.rpc.etcd import api
-from journal.rpc.pb import admin_pb2
+from journal.rpc.pb import admin_pb2, etcd_pb2
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.tails import FILTER_KEY_BYTES, PREFIXES_MAX
@@ -199,6 +199,34 @@ def stalled_readers(nodes: Nodes) -> None:
         nodes.journal.put(b"etcd/stalled", bytes(LIMITS.value_bytes_max))
         assert next(watch).events
     until(lambda: nodes.has_hit("direct_stream_bytes_max"))
+
+
+def _stall_within_the_largest_commit(nodes: Nodes, open_reader: Callable[[int, bytes], None]) -> None:
+    nodes.journal.offer(Offer((LeaseGrant(1, HOUR_MS),)))
+    keys = list(numbered(b"etcd/leased/", FOLD_LEASE_KEYS_MAX, KEY_BYTES_MAX))
+    nodes.fill(keys, lease=1, key_bytes=KEY_BYTES_MAX)
+    revision = nodes.journal.offer(Offer((LeaseRevoke(1),)))
+    for number in range(50):  # one after another, and each with its own filter, so that they share nothing
+        open_reader(revision, b"other/%d" % number)
+        nodes.await_idle()
+
+
+@row("direct_stream_bytes_max", is_costly=True)
+def tails_that_stall_within_the_largest_commit(nodes: Nodes) -> None:
+    def open_tail(revision: int, other: bytes) -> None:
+        request = pb.TailRequest(after=revision - 1, prefixes=[b"etcd/", other], in_parts=True)
+        nodes.open_unread(methods.TAIL, 1, request)
+
+    _stall_within_the_largest_commit(nodes, open_tail)
+
+
+@row("direct_stream_bytes_max", is_costly=True)
+def watches_that_stall_within_the_largest_commit(nodes: Nodes) -> None:
+    def open_watch(revision: int, other: bytes) -> None:
+        create = {"key": b"leased/", "range_end": other, "start_revision": revision, "fragment": True}
+        nodes.open_unread(api.METHODS["Watch/Watch"], 1, etcd_pb2.WatchRequest(create_request=create))
+
+    _stall_within_the_largest_commit(nodes, open_watch)
 
 
 def _submit_unread(nodes: Nodes, streams: int, packed: bytes, count: int) -> None:

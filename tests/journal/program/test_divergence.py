@@ -14,15 +14,14 @@ from journal.client import ClientConfig
 from journal.connection import LOCAL
 from journal.errors import Unavailable
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.records import OUTCOME, STATE, number_key, verify_checksum, with_checksum
+from journal.storage.records import STATE
 from journal.storage.state import read_state
 from journal.sync import connect
-from synod.local.state import free_ports
+from synod.local import LocalCluster
 from tests.journal.program.test_rejoin import PATIENT, copied, put_back
 from tests.journal.program.test_rejoin import rejoining as rejoining
 from tests.support.members import Chaos, synod, view, voters
 from tests.support.waiting import until
-from tests.synod.cli.conftest import synod_process
 
 pytestmark = pytest.mark.slow
 
@@ -67,8 +66,8 @@ def test_without_a_majority_none_serves_and_the_advice_restores_either_history(
     c.kill(2)
     cluster.start_node(1)
     until(lambda: alarms(c, 1)[:1] == alarms(c, 3)[:1] == ["disputed"], "both stop serving")
-    for number in (1, 3):
-        assert_serves_nothing(view(c, number).endpoint)
+    for node in (1, 3):
+        assert_serves_nothing(view(c, node).endpoint)
 
     status, quorum = synod("status", *here), synod("quorum", *here)
     assert (status.code, quorum.code) == (3, 3)
@@ -81,16 +80,14 @@ def test_without_a_majority_none_serves_and_the_advice_restores_either_history(
     file = str(tmp_path / "chosen")
     assert "different histories" in synod("snapshot", "save", file, "--from-folder", here[1]).err
     assert synod(*advice.replace("FILE", file).replace("DIR", str(cluster.node_folder(1))).split()).code == 0
-    endpoint = f"127.0.0.1:{free_ports(1)[0]}"
-    restored = synod(
-        "snapshot", "restore", file, "--dir", str(tmp_path / "new"), "--members", f"1={endpoint}"
-    )
-    [start] = re.findall(r"synod (node .*)", restored.out)
-    with synod_process(*start.split()) as node, connect([endpoint], config=PATIENT) as journal:
-        try:
+    assert synod("snapshot", "restore", file, "--dir", str(tmp_path / "new")).code == 0
+    restored = LocalCluster.load(tmp_path / "new")
+    try:
+        restored.start()
+        with connect(restored.endpoints, config=PATIENT) as journal:
             assert journal.get(b"owner").value == b"alice"
-        finally:
-            node.kill()
+    finally:
+        restored.stop()
 
 
 def test_outvoted_node_rejoins_and_keeps_its_directory(
@@ -98,15 +95,12 @@ def test_outvoted_node_rejoins_and_keeps_its_directory(
 ) -> None:
     c = rejoining()
     put_owner(c, b"alice")
-    c.cluster.kill_node(wrong := c.follower(), signal.SIGTERM)
+    c.kill(wrong := c.follower())
     folder = c.cluster.node_folder(wrong)
     storage = LevelDBStorage(folder, create=False)
     state = read_state(storage)
     assert state is not None
-    key, chain = number_key(OUTCOME, state.applied), bytes(32)
-    outcome = chain + verify_checksum(key, storage.get(key) or b"")[len(chain) :]
-    writes = [(STATE, state._replace(chain=chain).with_checksum()), (key, with_checksum(key, outcome))]
-    storage.write_now(writes, sync=True)
+    storage.write_now([(STATE, state._replace(chain=bytes(32)).with_checksum())], sync=True)
     storage.close()
     c.cluster.start_node(wrong)
     until(lambda: voters(c) == {1, 2, 3, 4} - {wrong}, "it votes again")

@@ -9,20 +9,23 @@ import pytest
 import trio
 
 from journal.errors import Overloaded
-from journal.offers import Offer, Put
+from journal.limits import Limits
+from journal.offers import Offer, Put, Reason, Rejected
 from journal.rpc import bridge, methods
-from journal.rpc.etcd import backend
+from journal.rpc.etcd import backend, events
 from journal.rpc.etcd.api import METHODS
 from journal.rpc.etcd.ranges import Budget
+from journal.rpc.http2.frames import DATA, END_HEADERS, HEADERS, frame
 from journal.rpc.pb import etcd_pb2
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import reply_pacing
+from journal.rpc.server import held_runs, reply_pacing
 from journal.rpc.server.call_memory import FREE_BYTES, CallMemory
 from journal.rpc.server.edge import EdgeLimits
 from journal.security.identity import identity
 from journal.security.policy import Caller
 from tests.journal.rpc.etcd.harness import on_a_node
 from tests.journal.rpc.harness import batch, guest, on_both, served, served_fake
+from tests.support.journal.http2_client import BEGIN, client_of, head, message
 from tests.support.journal.retained import traced
 from tests.support.waiting import eventually
 
@@ -138,6 +141,25 @@ async def test_idle_submit_stream_keeps_no_request():
         assert not requests_alive()
 
 
+@guest
+async def test_stream_whose_client_reads_nothing_loses_its_unsent_rejections_at_the_limit():
+    request = message(pb.SubmitRequest(packed=b"unchecked").SerializeToString())
+    begin = frame(HEADERS, END_HEADERS, 1, head(methods.SUBMIT.path)) + frame(DATA, 0, 1, request * 3)
+    receipts = [Rejected(Reason.ABSENT, "mutations[0]", LONG_KEYS[0])] * 30
+    async with (
+        served_fake(edge=EdgeLimits(unsent_offers_max=1_500)) as (node, here),
+        client_of(here, BEGIN, begin),
+    ):
+        await node.submissions(3)
+        edge = here.server.edge
+        node.submitted[0][1](receipts)
+        await eventually(edge.unsent_bytes)  # more than the window, so that the stream's writer waits
+        for _data, reply in node.submitted[1:]:
+            reply(receipts)
+        assert not edge.unsent_offers
+        await eventually(lambda: not edge.streams)
+
+
 @pytest.mark.parametrize(
     ("method", "read"),
     [
@@ -164,6 +186,38 @@ async def test_burst_of_large_reads_is_answered_as_fast_as_its_client_reads(meth
         monkeypatch.setattr(here.server._dispatcher, "_reply", reply)
         await bridge.host().run(burst)
     assert len(buffered) == 60 and max(buffered) < 200 * KIB
+
+
+@pytest.mark.parametrize("api", ["native", "etcd"])
+@guest
+async def test_readers_that_stall_within_a_large_commit_lose_their_streams(api, monkeypatch):
+    def stalled_reader(number):
+        other = b"other/%d" % number
+        if api == "native":
+            path = methods.TAIL.path
+            request = pb.TailRequest(after=revision - 1, prefixes=[b"etcd/", other], in_parts=True)
+        else:
+            path = METHODS["Watch/Watch"].path
+            create = {"key": b"k", "range_end": other, "start_revision": revision, "fragment": True}
+            request = etcd_pb2.WatchRequest(create_request=create)
+        begin = frame(HEADERS, END_HEADERS, 1, head(path))
+        return client_of(here, BEGIN, begin, frame(DATA, 0, 1, message(request.SerializeToString())))
+
+    monkeypatch.setattr(held_runs, "STALLED_S", 0)
+    monkeypatch.setattr(events, "MESSAGE_BYTES", 10 * KIB)
+    limits = Limits(tail_message_bytes_max=10 * KIB, tail_recent_bytes_max=1)
+    edge_limits = EdgeLimits(direct_stream_bytes_max=800 * KIB)
+    async with served(limits=limits, edge=edge_limits, etcd=True) as here, AsyncExitStack() as stack:
+        [revision] = await here.offer(*[Put(b"etcd/k%d" % number, bytes(10 * KIB)) for number in range(100)])
+        await eventually(lambda: not here.node.tails._recent)
+        held = here.server.edge.held_runs
+        await stack.enter_async_context(stalled_reader(0))
+        await eventually(lambda: held.bytes)
+        await stack.enter_async_context(stalled_reader(1))
+        await eventually(lambda: here.node.counters.limits_hit["direct_stream_bytes_max"])
+        assert len(here.node.tails.watches) == 1 and held.bytes < 1100 * KIB
+        await stack.aclose()
+        await eventually(lambda: not held.bytes)
 
 
 @guest
