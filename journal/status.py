@@ -288,6 +288,8 @@ class NodeStatus:
     """What ``health`` says, by name."""
     is_stalled: bool = False
     """True if the node cannot store or commit. If so, restart no other node."""
+    quota_warnings: tuple[tuple[str, str], ...] = ()
+    """The applications that have nearly used up a quota: each one's name, and a text."""
 
 
 def alarms_of(

@@ -34,7 +34,7 @@ def does_not_charge_offers_in_flight(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(quotas._Reserved, "add", lambda *_arguments: None)
 
 
-@mutant(60, "scenarios=applications", pressure=True)
+@mutant(60, "scenarios=applications,long_folds", "clients=0", pressure=True)
 def admits_applications_before_it_has_folded_what_it_inherited(patch: pytest.MonkeyPatch) -> None:
     def submit_after_barrier(self, batch, reply, caller):
         (original if batch.base > self.space.revision else Node._charge)(self, batch, reply, caller)

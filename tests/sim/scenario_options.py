@@ -23,7 +23,10 @@ def with_scenarios(options: Options, *, may_be_fleet: bool) -> Options:
         return only_a_fleet(options)
     if may_be_fleet and random.Random(f"synod-sim/greedy/{options.seed}").random() < GREEDY_SHARE:
         return only_greedy(options)
-    return replace(options, scenarios=",".join(name for name in DRAWN if rng.random() < SHARE))
+    names = [name for name in DRAWN if rng.random() < SHARE]
+    if random.Random(f"synod-sim/applications/{options.seed}").random() < SHARE:
+        names.append("applications")
+    return replace(options, scenarios=",".join(names))
 
 
 def only_a_fleet(options: Options) -> Options:

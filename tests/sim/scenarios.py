@@ -7,6 +7,7 @@ from unittest.mock import patch
 import trio
 
 from journal.node.lease import renewals
+from tests.sim.applications import run_applications
 from tests.sim.etcd import run_etcd_clients
 from tests.sim.fleet import run_fleet
 from tests.sim.greedy import KINDS, run_greedy
@@ -42,6 +43,7 @@ SCENARIOS: dict[str, Callable[[World, int], Awaitable[None]]] = {
     "greedy": run_greedy,
     **{f"greedy{kind.__name__}": partial(run_greedy, kinds=[kind]) for kind in KINDS},
     "transactions": run_transactors,
+    "applications": run_applications,
 }
 
 

@@ -36,6 +36,7 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         health=reply.health,
         alarms=alarms,
         is_stalled=stalled,
+        quota_warnings=tuple(sorted(reply.quota_warnings.items())),
         pid=reply.pid,
         peers=tuple(_peer(peer) for peer in reply.peers),
         disk_free_bytes=reply.disk_free_bytes if reply.HasField("disk_free_bytes") else None,

@@ -10,13 +10,11 @@ from typing import Final
 
 from journal.errors import JournalError, OfferInvalid, Overloaded, Unavailable
 from journal.intake.admission import RETRY_AFTER_MS, Reply
-from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASES_MAX
 from journal.offers import (
     MORE_KEYS,
     Expired,
     LeaseGrant,
     Offer,
-    Put,
     Reason,
     Rejected,
     pack_nameless,
@@ -52,9 +50,6 @@ LARGE_BYTES: Final = 128 * 1024
 BUFFER_WAIT_S: Final = 5.0
 """How long a large response waits for send buffer space. Clients that free none by then count as stalled."""
 _POLL_S: Final = 0.01
-LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
-BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
-"""etcd's clients may use 90 % of the journal's leases and leased keys: the rest is for Synod's processes."""
 
 RANGE_LIMITS: Final = ("FOLD_DELETE_RANGE_KEYS_MAX", "FOLD_SCAN_RECORDS_MAX")
 """The fold's limits on one range. An offer rejected for these is retried with its ranges split."""
@@ -216,7 +211,6 @@ class Backend:
     async def commit(self, offer: Offer, caller: Caller) -> int | Rejected:
         """Submit an offer and return its revision, or its rejection."""
         self.edge.check_allowed(caller, methods.SUBMIT, None)
-        self._check_lease_limits(offer)
         verdict = await self._offers.submit(offer, caller)
         if isinstance(verdict, Rejected) and verdict.field == "FOLD_LEASE_KEYS_MAX":
             # Only now, because it adds a mutation, and few leases have so many keys.
@@ -240,22 +234,15 @@ class Backend:
     async def after_conflict(self, rejected: Rejected, began: float) -> View:
         """Return a current view for retrying a rejected offer. Raises if a retry is futile or too late."""
         if rejected.reason is Reason.LIMIT and rejected.field not in RANGE_LIMITS:
-            raise over_limit(f"the request is over the journal's limit {rejected.field}")
+            raise over_limit(
+                str(rejected.actual or f"the request is over the journal's limit {rejected.field}")
+            )
         self._check_deadline(began)
         return await self.current()
 
     def _check_deadline(self, began: float) -> None:
         if self.edge.loop.time() > began + RETRY_S:
             raise Error.TIMED_OUT.failure()
-
-    def _check_lease_limits(self, offer: Offer) -> None:
-        table = self.node.space.lease_table
-        if len(table.leases) >= LEASES_MAX and isinstance(offer.mutations[0], LeaseGrant):
-            raise over_limit(f"the journal has {LEASES_MAX} leases: the rest is reserved for the cluster")
-        if table.bindings >= BINDINGS_MAX and any(
-            type(mutation) is Put and mutation.lease for mutation in offer.mutations
-        ):
-            raise over_limit(f"{BINDINGS_MAX} keys have leases: the rest is reserved for the cluster")
 
 
 def _run_steps[T](steps: Steps[T], results: list[T]) -> None:

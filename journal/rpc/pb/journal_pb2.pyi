@@ -675,7 +675,14 @@ class NodeAlarm(_message.Message):
     def __init__(self, name: _Optional[str] = ..., text: _Optional[str] = ..., is_about_peer: _Optional[bool] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ("node", "cluster", "endpoint", "role", "leader", "leader_endpoint", "ballot", "revision", "applied", "chosen", "lag", "chain", "compacted", "disk_bytes", "offers_inflight", "tails", "leases", "uptime_s", "members", "health", "pid", "peers", "disk_free_bytes", "direct_port", "history", "http_port", "identity_ends_s", "tls", "plain_callers", "retention", "history_bytes", "time_ms", "processes", "followed_by_older_clients", "restored_from", "quiet_tails", "transport", "unsafe", "reports_unsafe", "alarms", "is_stalled")
+    __slots__ = ("node", "cluster", "endpoint", "role", "leader", "leader_endpoint", "ballot", "revision", "applied", "chosen", "lag", "chain", "compacted", "disk_bytes", "offers_inflight", "tails", "leases", "uptime_s", "members", "health", "pid", "peers", "disk_free_bytes", "direct_port", "history", "http_port", "identity_ends_s", "tls", "plain_callers", "retention", "history_bytes", "time_ms", "processes", "followed_by_older_clients", "restored_from", "quiet_tails", "transport", "unsafe", "reports_unsafe", "alarms", "is_stalled", "quota_warnings")
+    class QuotaWarningsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     ENDPOINT_FIELD_NUMBER: _ClassVar[int]
@@ -717,6 +724,7 @@ class NodeStatus(_message.Message):
     REPORTS_UNSAFE_FIELD_NUMBER: _ClassVar[int]
     ALARMS_FIELD_NUMBER: _ClassVar[int]
     IS_STALLED_FIELD_NUMBER: _ClassVar[int]
+    QUOTA_WARNINGS_FIELD_NUMBER: _ClassVar[int]
     node: int
     cluster: str
     endpoint: str
@@ -758,7 +766,8 @@ class NodeStatus(_message.Message):
     reports_unsafe: bool
     alarms: _containers.RepeatedCompositeFieldContainer[NodeAlarm]
     is_stalled: bool
-    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[str] = ..., endpoint: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_endpoint: _Optional[str] = ..., ballot: _Optional[str] = ..., revision: _Optional[int] = ..., applied: _Optional[int] = ..., chosen: _Optional[int] = ..., lag: _Optional[int] = ..., chain: _Optional[str] = ..., compacted: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., offers_inflight: _Optional[int] = ..., tails: _Optional[int] = ..., leases: _Optional[int] = ..., uptime_s: _Optional[float] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., health: _Optional[str] = ..., pid: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., disk_free_bytes: _Optional[int] = ..., direct_port: _Optional[int] = ..., history: _Optional[str] = ..., http_port: _Optional[int] = ..., identity_ends_s: _Optional[int] = ..., tls: _Optional[str] = ..., plain_callers: _Optional[int] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., history_bytes: _Optional[int] = ..., time_ms: _Optional[int] = ..., processes: _Optional[_Iterable[_Union[Heartbeat, _Mapping]]] = ..., followed_by_older_clients: _Optional[_Iterable[bytes]] = ..., restored_from: _Optional[str] = ..., quiet_tails: _Optional[int] = ..., transport: _Optional[str] = ..., unsafe: _Optional[_Iterable[_Union[UnsafeSetting, _Mapping]]] = ..., reports_unsafe: _Optional[bool] = ..., alarms: _Optional[_Iterable[_Union[NodeAlarm, _Mapping]]] = ..., is_stalled: _Optional[bool] = ...) -> None: ...
+    quota_warnings: _containers.ScalarMap[str, str]
+    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[str] = ..., endpoint: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_endpoint: _Optional[str] = ..., ballot: _Optional[str] = ..., revision: _Optional[int] = ..., applied: _Optional[int] = ..., chosen: _Optional[int] = ..., lag: _Optional[int] = ..., chain: _Optional[str] = ..., compacted: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., offers_inflight: _Optional[int] = ..., tails: _Optional[int] = ..., leases: _Optional[int] = ..., uptime_s: _Optional[float] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., health: _Optional[str] = ..., pid: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., disk_free_bytes: _Optional[int] = ..., direct_port: _Optional[int] = ..., history: _Optional[str] = ..., http_port: _Optional[int] = ..., identity_ends_s: _Optional[int] = ..., tls: _Optional[str] = ..., plain_callers: _Optional[int] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., history_bytes: _Optional[int] = ..., time_ms: _Optional[int] = ..., processes: _Optional[_Iterable[_Union[Heartbeat, _Mapping]]] = ..., followed_by_older_clients: _Optional[_Iterable[bytes]] = ..., restored_from: _Optional[str] = ..., quiet_tails: _Optional[int] = ..., transport: _Optional[str] = ..., unsafe: _Optional[_Iterable[_Union[UnsafeSetting, _Mapping]]] = ..., reports_unsafe: _Optional[bool] = ..., alarms: _Optional[_Iterable[_Union[NodeAlarm, _Mapping]]] = ..., is_stalled: _Optional[bool] = ..., quota_warnings: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Retention(_message.Message):
     __slots__ = ("hours", "revisions", "disk_percent", "is_chosen")

@@ -135,6 +135,8 @@ class Server:
             reply.tls, reply.plain_callers = self.tls, self.plain_callers
             exchange(heartbeats, request, caller, reply, self.unsafe)
             reply.restored_from, reply.transport = self._restored_from, self._transport.implementation
+            if not (caller.grant or request.HasField("heartbeat")):
+                reply.quota_warnings.update(usage.warnings())
             return reply
 
         unary |= {methods.STATUS: status, methods.ADMIN_STATUS: status}

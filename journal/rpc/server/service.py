@@ -13,6 +13,7 @@ from journal.errors import (
     InvalidRequest,
     JournalError,
     LeaseNotFound,
+    QuotaExceeded,
     RevisionCompacted,
     RevisionInFuture,
     Unavailable,
@@ -226,6 +227,8 @@ class Service:
             )
         if isinstance(verdict, Rejected) and verdict.reason is Reason.LEASE:
             raise InvalidRequest("lease", f"lease {lease} exists already")
+        if isinstance(verdict, Rejected) and isinstance(verdict.actual, str):
+            raise QuotaExceeded(verdict.field, verdict.actual)
         raise Unavailable(str(verdict))
 
     async def lease_revoke(self, request: pb.LeaseRevokeRequest, caller: Caller) -> pb.LeaseRevokeReply:

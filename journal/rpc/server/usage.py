@@ -1,18 +1,31 @@
 """Handlers that show an operator what applications use, and the leases."""
 
 from heapq import nsmallest
+from itertools import islice
 from typing import Final
 
+from journal.errors import JournalError
 from journal.rpc.pb import admin_pb2, journal_pb2
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
 LEASES_PER_PAGE: Final = 5_000
+WARNINGS_MAX: Final = 10
 
 
 class UsageService:
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
+
+    def warnings(self) -> dict[str, str]:
+        """Return a text for some applications that have nearly used up a quota, by name."""
+        try:
+            self._edge.node.check_readable()
+            usages = self._edge.node.quotas.usages()
+        except JournalError:  # the status must tell what is wrong with the node
+            return {}
+        texts = ((usage.who.partition("/")[2], text) for usage in usages if (text := usage.warning()))
+        return dict(islice(texts, WARNINGS_MAX))
 
     async def usage(self, _request: admin_pb2.UsageRequest, _caller: Caller) -> admin_pb2.UsageReply:
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)

@@ -14,14 +14,15 @@ import pytest
 
 from journal import recipes, sync
 from journal.client import OfferRejected
-from journal.errors import PermissionDenied
+from journal.errors import PermissionDenied, QuotaExceeded
 from journal.keys import TupleKeys
-from journal.offers import Offer, Put
+from journal.offers import LeaseGrant, Offer, Put
 from journal.rpc import methods
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb import journal_pb2
 from journal.rpc.pb.etcd_election_pb2 import LeaderRequest
 from journal.rpc.pb.etcd_lock_pb2 import LockRequest, UnlockRequest
+from journal.rpc.server.usage import LEASES_PER_PAGE
 from journal.security.credentials import OWN, TRUSTED, Credentials
 from journal.security.registrar import hosts_in
 from tests.support.journal.etcd import Client, txn
@@ -302,3 +303,79 @@ def test_two_patroni_clusters_do_not_see_each_other(site):
             assert any("events" in line for line in reply.iter_lines())
         assert post(scope, "kv/range", **foreign) == post(scope, "kv/deleterange", **foreign) == 403
         assert post(scope, "kv/deleterange", **leader)["deleted"] == "1"
+
+
+def test_one_quota_holds_in_both_apis_until_the_operator_raises_it(site, synod):
+    folder, target = site.issue("small", "--prefix=small/"), site.machines.target
+    journal, etcd = site.journal(folder), site.etcd(folder)
+    assert synod("quota", "set", "app/small", "--bytes=1M", "--leases=1", *target).code == 0
+    changed = synod("quota", "set", "app/small", "--tails=1", "--json", *target).json
+    assert changed["quota"] == {"bytes": 1 << 20, "leases": 1, "tails": 1}
+    etcd.put(b"small/a", bytes(1_000_000), lease=etcd(pb.LeaseGrantRequest(TTL=600)).ID)
+    with pytest.raises(OfferRejected, match="`synod quota set app/small --bytes SIZE` raises it"):
+        journal.put(b"small/b", bytes(50_000))
+    for request in (pb.PutRequest(key=b"small/b", value=bytes(50_000)), pb.LeaseGrantRequest(TTL=600)):
+        status, text = etcd.outcome(request)
+        assert status == "RESOURCE_EXHAUSTED" and "synod quota set app/small" in text
+    with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*quota of 1 leases"):
+        site.call(folder, methods.LEASE_GRANT, journal_pb2.LeaseGrantRequest(ttl_ms=60_000))
+    with etcd.watch(key=b"small/a") as watch, etcd.watch(key=b"small/a") as second:
+        assert sorted("--tails N" in next(stream).cancel_reason for stream in (watch, second)) == [
+            False,
+            True,
+        ]
+        listed = synod("quota", "list", "--apps", "--json", *target).json["applications"]
+    used = next(row["used"] for row in listed if row["application"] == "app/small")
+    assert used == {"bytes": 1_000_076, "leases": 1, "leased_keys": 2, "tails": 1}
+    assert "976.6 KiB of 1.0 MiB" in synod("quota", "list", "--apps", *target).out
+    operator = site.journal(site.operator)
+    warning = until(lambda: dict(operator.status().quota_warnings).get("small"))
+    assert "app/small uses 1,000,076 of its 1,048,576 stored bytes" in warning
+    assert not journal.status().quota_warnings
+    assert synod("quota", "set", "app/small", "--tails=0", "--bytes=none", *target).code == 0
+    with (
+        pytest.raises(QuotaExceeded, match="--tails N"),
+        journal.tail(journal.revision(), [b"small/"]) as tail,
+    ):
+        first_commits(tail, 1)
+    journal.put(b"small/b", bytes(50_000))
+    assert "default quota: 2.0 GiB, 10000 leases" in synod("quota", "rm", "app/small", *target).out
+    assert etcd(pb.LeaseGrantRequest(TTL=600)).ID
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        (["app/shop"], "give --bytes, --leases or --tails"),
+        (["app/shop", "--weight=2", "--leases=1"], "takes only --bytes"),
+        (["shop", "--leases=1"], "such as app/shop"),
+        (["app/a b", "--leases=1"], "is not 1 to 40 letters"),
+        (["app/shop", "--leases=-1"], "not in the range"),
+        (["app/shop", "--bytes=99999999T"], "`none` stands for no limit"),
+    ],
+)
+def test_a_bad_quota_is_not_set(site, synod, words, why):
+    done = synod("quota", "set", *words, *site.machines.target)
+    assert done.code == 64 and why in done.err, done
+
+
+def test_the_operator_lists_and_ends_leases_and_so_does_a_revocation(site, synod):
+    folder, target = site.issue("many", "--prefix=many/"), site.machines.target
+    journal, first = site.journal(folder), Credentials(folder).identity.leases.start
+    other = synod("lease", "grant", "600", "--json", *target).json["lease"]
+
+    def listed(*options):
+        leases = synod("lease", "list", "--json", *options, *target).json.get("leases", ())
+        return {row["lease"]: row["owner"] for row in leases}
+
+    journal.offer(Offer((LeaseGrant(first, 86_400_000),)))
+    site.etcd(folder)(pb.LeaseGrantRequest(TTL=86_400))
+    until(lambda: synod("lease", "list", *target).out.count("app/many") == 2)
+    assert synod("lease", "revoke", "--owner=app/many", "--json", *target).json == {"revoked": 2}
+    two_pages = range(first, first + LEASES_PER_PAGE + 1)
+    journal.offer_many([Offer((LeaseGrant(lease, 86_400_000),)) for lease in two_pages])
+    assert listed("--owner=many") == dict.fromkeys(two_pages, "app/many")
+    assert synod("revoke", "app/many", *target).code == 0
+    operator = site.journal(site.operator)
+    until(lambda: operator.status().leases < 100 and not listed("--owner=app/many"))
+    assert listed()[other].startswith("operator/")

@@ -12,6 +12,7 @@ import trio
 
 from journal.errors import SpaceFull
 from journal.limits import Limits
+from journal.node.applications import quotas
 from journal.offers import PUT, Delete, LeaseGrant, LeaseRevoke, Offer, Put, pack_nameless
 from journal.rpc import bridge, methods
 from journal.rpc.etcd import api, backend, keys, offers, view
@@ -89,8 +90,8 @@ def test_etcd_call_fails_if_its_lease_is_revoked_and_a_native_client_reuses_the_
 
 @on_a_node
 def test_etcd_clients_cannot_use_the_lease_capacity_reserved_for_native_clients(node, monkeypatch):
-    monkeypatch.setattr(backend, "LEASES_MAX", 1)
-    monkeypatch.setattr(backend, "BINDINGS_MAX", 2)
+    monkeypatch.setattr(quotas, "LEASES_MAX", 1)
+    monkeypatch.setattr(quotas, "BINDINGS_MAX", 2)
     node.etcd(pb.LeaseGrantRequest(ID=1, TTL=600))
     node.etcd.put(b"a", lease=1)
     for request in (pb.LeaseGrantRequest(TTL=600), pb.PutRequest(key=b"b", lease=1)):
