@@ -5,7 +5,7 @@ from dataclasses import replace
 
 lazy from tests.sim.options import Options
 
-SHARE = 0.0
+SHARE = 0.06
 """The probability that a run is of this kind."""
 KEPT_OPTIONS = """nodes election_timeout_s latency_s disk_s window_slots accept_ahead_windows learn_slots
     flush_interval_s loss repeat reorder reorder_s partition_s picky_s crash_s power_s pause_node_s transfer_s
