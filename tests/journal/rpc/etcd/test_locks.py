@@ -13,6 +13,9 @@ import httpx
 import pytest
 
 from journal import sync
+from journal.model import lease_pause
+from journal.node.lease import pause
+from journal.offers import Delete, LeaseGrant, Put
 from journal.rpc.etcd import locks, watch
 from journal.rpc.etcd.errors import Error
 from journal.rpc.pb import etcd_pb2 as pb
@@ -293,3 +296,17 @@ def test_a_waiter_beyond_the_limit_on_watches_is_refused_and_leaves(node, monkey
     held = node.etcd(LockRequest(name=b"l"))
     assert node.etcd.outcome(LockRequest(name=b"l"))[0] == "RESOURCE_EXHAUSTED"
     until(lambda: queue(node.etcd, b"l") == [held.key])
+
+
+@on_a_node
+def test_after_a_restore_a_lock_waits_and_a_put_with_a_lease_is_unavailable(node, monkeypatch):
+    monkeypatch.setattr(locks, "is_paused", lambda space: polls.append(True) or pause.is_paused(space))
+    etcd, polls = node.etcd, []
+    node.offer(LeaseGrant(lease_pause.LEASE, 600_000), Put(lease_pause.KEY, b"", lease_pause.LEASE))
+    status, text = etcd.outcome(pb.PutRequest(key=b"leader", lease=grant(etcd)))
+    assert status == "UNAVAILABLE" and "just restored" in text
+    waiting = etcd.begin(LockRequest(name=b"l"))
+    until(lambda: len(polls) > 1)
+    assert not waiting.done()
+    node.offer(Delete(lease_pause.KEY))
+    assert waiting.result().key
