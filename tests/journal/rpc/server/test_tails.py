@@ -95,6 +95,17 @@ async def test_tail_delivers_each_past_revision_once_and_then_follows() -> None:
 
 
 @guest
+async def test_open_tail_delivers_nothing_once_its_node_may_have_diverged() -> None:
+    async with served() as here, here.connection.tail(ZERO, []) as tail:
+        await here.put(b"a", b"1")
+        await read_to(tail, 1)
+        here.node.check_readable = Mock(side_effect=Unavailable("its history differs"))
+        await here.put(b"b", b"2")
+        with pytest.raises(Unavailable, match="its history differs"):
+            await read_to(tail, 2, after=1)
+
+
+@guest
 async def test_filtered_tail_omits_other_keys_but_leaves_no_gap_in_the_revisions() -> None:
     async with served() as here:
         await here.offer(Put(b"task/1", b"x"), Put(b"other", b"y"))
