@@ -41,6 +41,8 @@ def of_nodes(statuses: Collection[NodeStatus], now: float) -> Iterator[Problem]:
                 unknown.of(node, text=None) for unknown in (ProblemType.NODE_DISK, ProblemType.NODE_CLOCK)
             )
             yield from (ProblemType.NODE.of(node, name, text=None) for name in OTHER_ALARMS)
+    warnings = dict(warning for status in statuses for warning in status.quota_warnings)
+    yield from (ProblemType.QUOTA.of(name, text=text) for name, text in sorted(warnings.items()))
     voters = {member.node for member in newest.members if member.voter} if newest else set()
     yield from _of_clocks(statuses, voters, now)
 

@@ -85,6 +85,7 @@ class ProblemType(Declaration, Enum):
     )
     NODES_CLOCKS = Declaration("node/clocks", Source.NODES, "clock", has_figures=True)
     NODE = Declaration("node/NODE/ALARM", Source.NODES, has_figures=True)
+    QUOTA = Declaration("quota/APP", Source.NODES, has_figures=True)
     OWN_CLOCK = Declaration("", Source.NODES, "clock")
     CLOCK = Declaration("process/PROGRAM/NAME/clock", Source.NODES, "clock", has_figures=True)
     CONTROLLER = Declaration("process/PROGRAM/NAME/controller", Source.NODES, "controller", has_figures=True)

@@ -3,6 +3,7 @@
 ``node`` is the API, ``loop`` the event loop, ``config`` the settings and ``report`` the status. ``parts``
 wires the components, ``inbox`` queues peer messages, and ``trio_driver`` runs the loop in simulations.
 
+* ``applications``: quotas, and the end of a revoked identity's leases.
 * ``disk``: group commit, recovery, snapshots, free space and background maintenance.
 * ``fold``: applies chosen entries to the key space, feeds tails, and decides when to compact.
 * ``lease``: the leader's lease deadlines, renewal and expiry.

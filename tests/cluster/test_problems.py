@@ -148,3 +148,9 @@ def test_a_clocks_alarm_ends_when_its_node_is_the_only_member(members, is_raised
     judged = of_nodes([said(1, members=known, time_ms=1_000)], 1)
     problems = current({Source.NODES: judged}, {BUILT_IN + "node/1/clock": "stored"})
     assert any(problem.type is ProblemType.NODE_CLOCK for problem in problems) is is_raised
+
+
+def test_a_nearly_used_quota_is_one_problem_however_many_nodes_report_it():
+    statuses = [said(node, quota_warnings=(("shop", "app/shop uses 9 of its 10 leases"),)) for node in (1, 2)]
+    problems = [problem for problem in of_nodes(statuses, 1) if problem.type is ProblemType.QUOTA]
+    assert list(map(str, problems)) == ["app/shop uses 9 of its 10 leases (synod:quota/shop)"]

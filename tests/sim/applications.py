@@ -154,7 +154,7 @@ class _Run:
             await self._world.sleep(self.rng.random() * self._world.options.storm_s)
         finally:
             self.is_revoked = True
-            with trio.move_on_after(120, shield=True):
+            with trio.move_on_after(0 if self._world.violations else 120, shield=True):
                 await self.commit([Put(revoked_key(who.short), pack_revoked(2, who.leases.start))])
 
     async def commit(self, mutations: list[Any]) -> None:
