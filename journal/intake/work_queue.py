@@ -21,7 +21,7 @@ class _Account[T]:
     def __init__(self, party: Party, credit: int) -> None:
         self.party = party
         self.credit = credit
-        self.clients = OrderedDict[bytes, deque[T]]()
+        self.clients: OrderedDict[bytes, deque[T]] = OrderedDict()
         """The party's items by client, in the order of their turns. Empty if it has only a debt."""
 
 
@@ -81,13 +81,13 @@ class WorkQueue[T]:
         items.popleft()
         self.count -= 1
         self.current = None
+        if not items and work < account.credit and len(account.clients) == 1:
+            del self._accounts[self._round.popleft().party]
+            return
         client, _items = account.clients.popitem(last=False)
         if items:
             account.clients[client] = items
-        if work < account.credit and not account.clients:
-            del self._accounts[self._round.popleft().party]
-        else:
-            self.charge(work)
+        self.charge(work)
 
     def insert(self, items: Sequence[T]) -> None:
         """Queue more of the same client's ``items`` right behind the one that ``first`` returned."""
