@@ -12,22 +12,10 @@ from typing import Any, Final, Protocol
 
 from journal.intake.footprint import BYTES_PER_WORK, ROW_WORK, ROWS_TOGETHER, Footprint
 from journal.intake.rewrites import Worthwhile, count_tombstones
-from journal.offer_parts import (
-    AT,
-    EMPTY_OFFER,
-    KEY,
-    KIND,
-    LEASE_ID,
-    MUTATIONS,
-    OFFERS,
-    PUT_LEASE,
-    RANGE,
-    RANGES,
-    RawOffer,
-    with_parts,
-)
+from journal.offer_parts import AT, KEY, KIND, LEASE_ID, MUTATIONS, OFFERS, PUT_LEASE, RANGE, RANGES, RawOffer
 from journal.offers import DELETE_RANGE, LEASE_REVOKE, PUT
 from journal.space import Space
+from journal.space.fold import LOADED_BYTES_PER_WORK
 from journal.space.range_set import RangeSet
 from journal.space.record import MODIFIED, PAYLOAD
 from journal.space.work import OPERATION, UNKNOWN, VALUE_BYTES, Steps, work_of
@@ -133,8 +121,9 @@ class Estimator:
                 yield 1
             elif mutation[KIND] == LEASE_REVOKE:
                 keys += sum([puts.by_lease[mutation[LEASE_ID]] for puts in ahead.puts()])
-                revocation = with_parts(EMPTY_OFFER, {MUTATIONS: (mutation,)})
-                work += self._space.work_of(revocation, 0) - work_of(revocation) % UNKNOWN
+                if (lease := self._space.leases.get(mutation[LEASE_ID])) is not None:
+                    keys += len(lease.keys)
+                    work += (lease.key_bytes + lease.value_bytes) // LOADED_BYTES_PER_WORK
                 yield 1
         return work + OPERATION * (keys + has_ranges * measured // ROW_WORK)
 

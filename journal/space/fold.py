@@ -35,8 +35,8 @@ from journal.entries import (
     unpack_offers,
 )
 from journal.errors import ProtocolViolation, RevisionCompacted, RevisionInFuture
-from journal.offer_parts import ACKED, BASE, CLIENT, KEY, KIND, LEASE_ID, MUTATIONS, OFFERS, RANGE, SEQUENCE
-from journal.offers import DELETE_RANGE, EXPIRED, LEASE_REVOKE, RawBatch, Rejected, Verdict, verdict_to_raw
+from journal.offer_parts import ACKED, BASE, CLIENT, MUTATIONS, OFFERS, SEQUENCE
+from journal.offers import EXPIRED, RawBatch, Rejected, Verdict, verdict_to_raw
 from journal.pages import Page
 from journal.space import plain
 from journal.space.attempt import Attempt
@@ -44,23 +44,14 @@ from journal.space.conditions import ChangedKeys, Conditions
 from journal.space.leases import Lease, LeaseTable
 from journal.space.moves import Move
 from journal.space.recent import RecentKeys
-from journal.space.record import PAYLOAD, VERSION
+from journal.space.record import VERSION
 from journal.space.scan import read_page
 from journal.space.sessions import Session, Sessions
 from journal.space.sizes import PrefixSizes
 from journal.space.slots import CHAIN_START, Slots, chain_link, chain_link_in_steps, packed
 from journal.space.versions import SlotChanges, Superseded, Versions, public_record
 from journal.space.view import Overlay
-from journal.space.work import (
-    OFFER,
-    OPERATION,
-    STATE_DEPENDENT,
-    UNKNOWN,
-    VALUE_BYTES,
-    Steps,
-    run_to_completion,
-    work_of,
-)
+from journal.space.work import OFFER, VALUE_BYTES, Steps, run_to_completion
 from journal.storage import Reader, Write
 from journal.storage.records import (
     BINDING,
@@ -500,28 +491,6 @@ class Space:
         self.versions.trim()
         records, load = self.versions.young, self.versions.load
         return plain.may_propose(offers, self.compacted, records, load, writers, keys)
-
-    def work_of(self, offer: Sequence[Any], work_max: int) -> int:
-        """Estimate the cost of deciding ``offer`` (packed form) in the current state, including the keys that
-        it deletes by range or lease. Counting stops once the cost exceeds ``work_max``."""
-        work = work_of(offer)
-        if work < UNKNOWN:
-            return work
-        work -= UNKNOWN
-        for mutation in offer[MUTATIONS]:
-            if mutation[KIND] == LEASE_REVOKE:
-                if (lease := self.leases.get(mutation[LEASE_ID])) is not None:
-                    size = lease.key_bytes + lease.value_bytes
-                    work += OPERATION * len(lease.keys) + size // LOADED_BYTES_PER_WORK
-            elif mutation[KIND] == DELETE_RANGE:
-                start, end = mutation[RANGE]
-                rows, _rest = self.versions.rows(start, end, work_max // OPERATION, since=self.compacted)
-                work += OPERATION * len(rows)
-            elif mutation[KIND] in STATE_DEPENDENT:
-                work += len(self.versions.current(mutation[KEY])[PAYLOAD]) // VALUE_BYTES
-            if work > work_max:
-                break
-        return work
 
     def doomed(self, offer: Sequence[Any]) -> Rejected | None:
         """Return a rejection if no later slot can accept ``offer`` (packed form), else None.

@@ -138,8 +138,6 @@ def test_work_estimate_of_an_offer_grows_with_its_operations() -> None:
     assert cost(Put(b"a", b"", 7)) == OFFER + OPERATION
     assert cost(Put(b"a", b""), Put(b"b", b""), expect=((b"a", 0),)) == OFFER + 3 * OPERATION
     assert cost(DeleteRange(b"a", b"b")) == UNKNOWN + OFFER + OPERATION
-    reaching = offer_to_raw(1, Offer(mutations=(DeleteRange(b"a", b"b"),)))
-    assert Space(MemoryStorage()).work_of(reaching, 100) == OFFER + OPERATION
 
 
 def test_log_reads_to_name_conflicting_offers_are_bounded_per_tick() -> None:
