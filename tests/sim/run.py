@@ -41,6 +41,7 @@ from synod.testing.sim.edge import DirectConnector, direct_connection
 from synod.testing.sim.host import Host
 from synod.testing.sim.observer import Observer
 from tests.sim import divergence, faults, imports, liveness, members, stories
+from tests.sim.memory import small_limits
 from tests.sim.options import Options
 from tests.sim.scenarios import run_scenarios
 from tests.sim.workload import client_config, run_client
@@ -139,6 +140,7 @@ def _format(options: Options) -> Iterator[None]:
             (journal.node.disk.maintenance, "SUMMARY_STEPS_PER_TURN", (100, 1)[options.seed // 6 % 2]),
             (journal.node.fold.tails, "NEAR_BYTES_MAX", -1),
         ]
+    constants += small_limits(options)
     was = [(module, name, getattr(module, name)) for module, name, _value in constants]
     try:
         for module, name, value in constants:

@@ -11,6 +11,7 @@ SHARE, FLEET_SHARE = 0.2, 0.02
 only of ``fleet``: a power loss on all nodes, which clients' leases must survive."""
 GREEDY_SHARE = 0.04
 """The probability that a run consists only of ``greedy``, whose checker needs a cluster without faults."""
+HOARDER_SHARE = 0.1
 FLEET_BEFORE_S, FLEET_AFTER_S = 8.0, 25.0
 """Seconds before and after the power loss on all nodes, in the scenario that tests mass reconnection."""
 
@@ -26,7 +27,20 @@ def with_scenarios(options: Options, *, may_be_fleet: bool) -> Options:
     names = [name for name in DRAWN if rng.random() < SHARE]
     if random.Random(f"synod-sim/applications/{options.seed}").random() < SHARE:
         names.append("applications")
-    return replace(options, scenarios=",".join(names))
+    return _with_hoarder(replace(options, scenarios=",".join(names)))
+
+
+def _with_hoarder(options: Options) -> Options:
+    """Add a hoarder to some runs. Only limits in bytes may then bound what it reads (``memory.py``)."""
+    if random.Random(f"synod-sim/hoarder/{options.seed}").random() >= HOARDER_SHARE:
+        return options
+    return replace(
+        options,
+        scenarios=",".join([*scenarios_of(options), "hoarder"]),
+        cache_records=10_000,
+        scan_keys=1_000,
+        tail_recent_bytes=min(options.tail_recent_bytes, 5_000),
+    )
 
 
 def only_a_fleet(options: Options) -> Options:

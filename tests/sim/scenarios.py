@@ -11,6 +11,7 @@ from tests.sim.applications import run_applications
 from tests.sim.etcd import run_etcd_clients
 from tests.sim.fleet import run_fleet
 from tests.sim.greedy import KINDS, run_greedy
+from tests.sim.hoarder import run_hoarder
 from tests.sim.locks import run_contenders
 from tests.sim.one_shots import run_one_shots
 from tests.sim.reused_leases import run_reused_leases
@@ -43,6 +44,7 @@ SCENARIOS: dict[str, Callable[[World, int], Awaitable[None]]] = {
     "greedy": run_greedy,
     **{f"greedy{kind.__name__}": partial(run_greedy, kinds=[kind]) for kind in KINDS},
     "transactions": run_transactors,
+    "hoarder": run_hoarder,
     "applications": run_applications,
 }
 

@@ -35,6 +35,7 @@ from journal.types import Ballot, NodeId, Revision, Slot
 from synod.testing.sim.observer import Observer
 from synod.testing.sim.world import membership_of
 from tests.sim.long_folds import LongFolds
+from tests.sim.memory import MemoryChecker
 from tests.sim.scenario_options import scenarios_of
 from tests.sim.turns import TurnBudgetChecker, congest, set_small_budgets
 lazy from journal.node import Node
@@ -119,7 +120,7 @@ class Watch(Observer):
         self.proposed: dict[tuple[int, Ballot], bytes] = {}
         self.peaks: dict[str, int] = {}
         self._entry_bytes_max = 64
-        """The size of the largest entry so far, plus record overhead."""
+        """The size of the largest entry that was proposed so far, plus record overhead."""
         self._recovered: dict[int, int] = {}
         self._inherited: set[tuple[int, Ballot]] = set()
 
@@ -170,6 +171,8 @@ class Watch(Observer):
         if "long_folds" in scenarios_of(self._world.options):
             LongFolds(self._world, life)
         TurnBudgetChecker(self._world, life)
+        if "hoarder" in scenarios_of(self._world.options):
+            MemoryChecker(self._world, life)
 
     def admitted_peer(self, sender: Life, to: Life) -> None:
         """Check that a node whose disk was wiped or rolled back is never admitted as a peer."""
@@ -185,6 +188,7 @@ class Watch(Observer):
         message = envelope.message
         if isinstance(message, Accept):
             key = (int(message.slot), message.ballot)
+            self._entry_bytes_max = max(self._entry_bytes_max, len(message.value) + 64)
             self._world.wrong_clocks.proposed(message.value)
             if message.inherited:
                 self._inherited.add(key)
