@@ -121,6 +121,12 @@ class Usage:
         index = bisect_left(self._slots, compacted + 1, key=self._revision_after)
         return self._log_bytes(self._slots.start + index) + self._versions_bytes(compacted)
 
+    def unswept_bytes(self) -> int:
+        """Return the size of the versions that are compacted, but not deleted yet. A snapshot has them."""
+        swept, stop = self._view.get(SWEPT), number_key(HISTORY, self._state.compacted + 1)
+        start = HISTORY if swept is None else verify_checksum(SWEPT, swept)
+        return self._disk.bytes_in(start, stop) if start < stop else 0
+
     def revision_within(self, bytes_max: int) -> int:
         """Return the oldest revision after which the history takes no more than ``bytes_max``."""
 

@@ -168,14 +168,12 @@ class DiskSpace:
             )
             log_bytes = min(limits.log_bytes_retained, self._reserve // 16 if self.is_low else inf)
             log_from = usage.slot_within(limits.log_slots_retained, int(log_bytes))
-            current = sum(
+            rest = usage.unswept_bytes() + sum(
                 disk.bytes_in(family, family_end(family)) for family in FAMILIES if family != HISTORY
             )
         except RecordDamaged:
             return DiskUsage(capacity)  # the scrub will also find the damage and trigger a repair
-        return DiskUsage(
-            capacity, history, removed, garbage, cut, log_from, max(1, current + history), for_room
-        )
+        return DiskUsage(capacity, history, removed, garbage, cut, log_from, max(1, rest + history), for_room)
 
     @property
     def free_bytes(self) -> int | None:
