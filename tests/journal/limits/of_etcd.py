@@ -7,6 +7,7 @@ import os
 from typing import Any
 
 from journal import limits
+from journal.node.applications import quotas
 from journal.rpc.etcd import api, backend, checks, keys, plan, view, watch
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server import dialect
@@ -143,13 +144,13 @@ def keys_of_an_etcd_lease(nodes: Nodes) -> None:
     nodes.etcd(pb.LeaseRevokeRequest(ID=lease))
 
 
-@row("Leases", is_costly=True)
+@row("Leases", "reserved_leases", "reserved_leased_keys", is_costly=True)
 def leases_of_etcd(nodes: Nodes) -> None:
-    grant(nodes, range(1, backend.LEASES_MAX))
+    grant(nodes, range(1, quotas.LEASES_MAX))
     lease = nodes.etcd(pb.LeaseGrantRequest(TTL=86_400)).ID
     with nodes.refusal("reserved for the cluster"):
         nodes.etcd(pb.LeaseGrantRequest(TTL=86_400))
-    for number in range(1, backend.BINDINGS_MAX // limits.FOLD_LEASE_KEYS_MAX + 1):
+    for number in range(1, quotas.BINDINGS_MAX // limits.FOLD_LEASE_KEYS_MAX + 1):
         count = limits.FOLD_LEASE_KEYS_MAX - 2 * (number == 1)  # the etcd lease has a marker key
         nodes.fill(numbered(b"bound/%d/" % number, count), lease=number)
     nodes.etcd.put(b"last", lease=lease)

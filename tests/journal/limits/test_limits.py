@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from scripts.bench.capped import capped_cluster
-from tests.journal.limits import of_calls, of_etcd, of_offers, of_state  # noqa: F401  # they fill the table
+from tests.journal.limits import of_applications, of_calls, of_etcd, of_offers, of_state  # noqa: F401
 from tests.journal.limits.nodes import Nodes
 from tests.journal.limits.table import OUT_OF_REACH, ROWS
 
@@ -66,7 +66,9 @@ def test_table_has_exactly_the_documented_limits():
         (REFERENCE / "options.md").read_text().split("\n## Limits\n")[1].split("\n### The AWS API\n")[0]
     )
     of_api = (REFERENCE / "etcd.md").read_text().split("\n## Limits\n")[1].split("\n#")[0]
+    of_quotas = (REFERENCE / "security.md").read_text().split("\n### Quotas\n")[1].split("\n#")[0]
     documented = {
+        *re.findall(r"`((?:quota|reserved)_\w+)`", of_quotas),
         *re.findall(r"^\| `(\w+)` \|", of_nodes, re.MULTILINE),
         *re.findall(r"^\| (.+?) \|", of_api, re.MULTILINE),
     }
