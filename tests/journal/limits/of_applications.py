@@ -23,12 +23,12 @@ def leases_of_an_application(nodes: Nodes) -> None:
     *leases, last = nodes.journal.credentials.identity.leases[: QUOTA.leases + 1]
     parts = batched(leases, 500, strict=False)
     nodes.load(Offer(tuple(LeaseGrant(lease, DAY_MS) for lease in part)) for part in parts)
-    with nodes.refusal("quota_leases"):
+    with nodes.refusal(f"quota of {QUOTA.leases:,} leases"):
         nodes.journal.offer(Offer((LeaseGrant(last, DAY_MS),)))
 
     for lease in leases[:10]:
         nodes.fill(numbered(b"app/%d/" % lease, QUOTA.leased_keys // 10), lease=lease)
-    with nodes.refusal("quota_leased_keys"):
+    with nodes.refusal(f"quota of {QUOTA.leased_keys:,} leased keys"):
         nodes.journal.put(b"app/one more", b"", lease=leases[-1])
     nodes.journal.offer(Offer(tuple(map(LeaseRevoke, leases[:10]))))
     nodes.journal = nodes.connect()
@@ -40,7 +40,7 @@ def bytes_of_an_application(nodes: Nodes) -> None:
     keys = list(numbered(b"app/", QUOTA.bytes // MIB))
     nodes.fill(keys, bytes(MIB - RECORD_BYTES - len(keys[0])))
     nodes.await_idle()
-    with nodes.refusal("quota_bytes"):
+    with nodes.refusal(f"quota of {QUOTA.bytes:,} stored bytes"):
         nodes.journal.put(b"app/one more", b"")
     nodes.journal.offer(Offer((Delete(keys[0]),)))
     nodes.journal.offer(Offer((Put(b"app/one more", b""),)))
