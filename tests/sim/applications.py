@@ -147,15 +147,23 @@ class _Run:
                 return [LeaseGrant(who.leases.start + number, ttl_ms)]
 
     async def revoke_later(self) -> None:
-        """Revoke the last application at some moment, or else when the run ends."""
-        who = self.applications[-1].caller.identity
-        assert who is not None
+        """Revoke the last application at some moment, or else when the scenario is stopped."""
         try:
             await self._world.sleep(self.rng.random() * self._world.options.storm_s)
         finally:
-            self.is_revoked = True
-            with trio.move_on_after(0 if self._world.violations else 120, shield=True):
+            self.is_revoked, is_over = True, trio.Event()
+            self._world.nursery.start_soon(self._revoke, is_over)  # which only the end of the run cancels
+            with trio.CancelScope(shield=True):
+                await is_over.wait()
+
+    async def _revoke(self, is_over: trio.Event) -> None:
+        who = self.applications[-1].caller.identity
+        assert who is not None
+        try:
+            with trio.move_on_after(120):
                 await self.commit([Put(revoked_key(who.short), pack_revoked(2, who.leases.start))])
+        finally:
+            is_over.set()
 
     async def commit(self, mutations: list[Any]) -> None:
         """Have an operator's offer accepted."""
@@ -218,7 +226,7 @@ class _Run:
             yield
 
     def _note_admission(self, own: Quotas, submit: Any, batch: RawBatch, reply: Any, caller: Caller) -> None:
-        nodes = [host.life.node for host in self._world.hosts.values() if host.life is not None]
+        nodes = [host.node for host in self._world.hosts.values() if host.node is not None]
         ballot = next((node.ballot for node in nodes if node.quotas is own), Ballot.ZERO)
         is_counting = caller.identity is not None and own.usage_of(caller.identity).is_counting
         for offer in batch.offers:

@@ -12,6 +12,9 @@ from journal.space.sizes import PrefixSizes
 from tests.sim.hunt import mutant, only
 
 CALM = only("scenarios=applications clients=0 storm_s=8")
+CRASHES = only(
+    "scenarios=applications clients=0 storm_s=12 disk_s=0.1 crash_s=0.7 down_s=0.2 election_timeout_s=0.3"
+)
 
 
 @mutant(5, shape=CALM)
@@ -34,7 +37,7 @@ def does_not_charge_offers_in_flight(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(quotas._Reserved, "add", lambda *_arguments: None)
 
 
-@mutant(60, "scenarios=applications,long_folds", "clients=0", pressure=True)
+@mutant(30, shape=CRASHES)
 def admits_applications_before_it_has_folded_what_it_inherited(patch: pytest.MonkeyPatch) -> None:
     def submit_after_barrier(self, batch, reply, caller):
         (original if batch.base > self.space.revision else Node._charge)(self, batch, reply, caller)
