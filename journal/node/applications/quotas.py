@@ -34,7 +34,8 @@ from journal.security.policy import Caller
 from journal.security.quotas import UNLIMITED, Quota, Usage, exceeded_text, quota_key, read_quota
 from journal.space import Space
 from journal.space.record import ABSENT, PAYLOAD, Stored
-from journal.space.sizes import Size
+from journal.space.sizes import RECORD_BYTES, Size
+from journal.space.work import PLAIN
 
 LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
 BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
@@ -253,7 +254,14 @@ class Quotas:
         the others exceed, by index."""
         space, versions, refusals = self._space, self._space.versions, {}
         # Far below the quota, it is not worth a lookup to see what a put replaces.
-        is_roomy = 2 * (usage.bytes + account.reserved.bytes + len(batch.data)) < _or_inf(usage.quota.bytes)
+        most = len(batch.data) + RECORD_BYTES * len(batch.offers)
+        is_roomy = 2 * (usage.bytes + account.reserved.bytes + most) < _or_inf(usage.quota.bytes)
+        is_roomy = is_roomy and not usage.is_counting
+        if is_roomy and batch.work == PLAIN * len(batch.offers):  # each is one put without a lease
+            if usage.who:
+                self._reserve(account, Charge(most), 1)
+                charges.append((batch.offers[-1][SEQUENCE], Charge(most)))
+            return {}
 
         def current(key: bytes) -> Stored:
             record = versions.young.get(key)
@@ -264,9 +272,7 @@ class Quotas:
             return record or ABSENT
 
         for index, offer in enumerate(batch.offers):
-            charge = charge_of(
-                offer, space.leases, _absent if is_roomy and not usage.is_counting else current
-            )
+            charge = charge_of(offer, space.leases, _absent if is_roomy else current)
             if not usage.who:
                 charge = charge._replace(bytes=0)
             if charge == NOTHING:
