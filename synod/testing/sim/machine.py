@@ -93,6 +93,11 @@ class Machine:
             act()
         self.clock.resume()
 
+    def release_waiters(self) -> None:
+        """Wake the tasks that wait for the end of a pause, because the run is over."""
+        if self._resumed is not None:
+            self._resumed.set()
+
     def hold(self, act: Callable[[], None]) -> None:
         """Defer ``act`` until the node resumes."""
         self._held.append(act)

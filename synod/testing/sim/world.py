@@ -83,4 +83,5 @@ class World(Agenda):
             if host.life is not None:
                 host.life.is_alive = False
                 host.life.disk.abandon()
+            host.release_waiters()
         super().end()
