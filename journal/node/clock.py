@@ -5,11 +5,15 @@ never by its own clock alone, so a minority of wrong clocks changes none of them
 """
 
 from collections.abc import Collection, Mapping
+from math import inf
 
 from journal.model.clocks import Bounds, agree, majority_bounds, skew_text
 from journal.node.config import Environment
 from journal.status import LinkStatus
 from journal.types import NodeId
+
+JUMP_MIN_S = 5.0
+"""Clocks that have moved apart by less since the last comparison have drifted, and neither has jumped."""
 
 
 class JournalClock:
@@ -24,6 +28,8 @@ class JournalClock:
         """The bounds at the last comparison, minus the monotonic clock."""
         self._is_certain = False
         """True once a majority has agreed. From then on the clock that did not jump wins a dispute."""
+        self._agreed_spread_s = -inf
+        """How far the bounds were apart at the last comparison, if they agreed then."""
         self._logged = ""
 
     def _own_s(self) -> float:
@@ -56,9 +62,11 @@ class JournalClock:
     def _adopt(self, bounds: Bounds, now: float) -> None:
         earliest, latest = bounds.earliest - now, bounds.latest - now
         steady = [base for base in (latest, earliest) if agree(base, self._bases.latest)]
+        has_drifted = latest - earliest < self._agreed_spread_s + JUMP_MIN_S
+        self._agreed_spread_s = latest - earliest if agree(earliest, latest) else -inf
         if agree(earliest, latest):
             earliest, self._is_certain = latest, True
-        elif self._is_certain and steady:
+        elif self._is_certain and steady and not has_drifted:
             earliest = latest = steady[0]
         else:
             self._is_certain = False

@@ -124,7 +124,8 @@ def build(
     care = DiskRepair(
         config.node, storage, log, limits, retry_s=config.paxos.retry_interval_s, now=clock.now(), log=env.log
     )
-    host = SnapshotHost(env, start, membership, tails, writes, folding, node)
+    journal_clock = JournalClock(env)
+    host = SnapshotHost(env, start, membership, tails, writes, folding, journal_clock, node)
     chains = ChainComparison(
         storage,
         space,
@@ -164,7 +165,7 @@ def build(
         receiver=ForwardReceiver(env, core, space, leader_state),
         care=care,
         snapshots=host,
-        journal_clock=JournalClock(env),
+        journal_clock=journal_clock,
         history=history,
         disk_space=disk_space,
         maintenance=Maintenance(

@@ -7,6 +7,7 @@ from typing import Protocol
 import trio
 
 from journal.errors import DiskFull, JournalError, RecordDamaged, Unavailable
+from journal.node.clock import JournalClock
 from journal.node.config import Environment
 from journal.node.disk.recovery import RecoveredState
 from journal.node.disk.writer import Writer
@@ -51,6 +52,7 @@ class SnapshotHost:
         tails: TailHub,
         writer: Writer,
         folding: Folding,
+        journal_clock: JournalClock,
         node: Host,
     ) -> None:
         """``membership``: the cluster's initial membership."""
@@ -65,6 +67,7 @@ class SnapshotHost:
         self._node = node
         self._counters = env.counters
         self._clock = env.clock
+        self._journal_clock = journal_clock
         self._logger = env.log
         self._reading: View | None = None
         self.catch_up = CatchUp(
@@ -198,7 +201,7 @@ class SnapshotHost:
             state.chain,
             state.compacted,
             self._config.limits.window_slots_max,
-            self._clock.wall_ms(),
+            round(self._journal_clock.bounds().earliest * 1000),  # a restore refuses a time in the future
         )
         reply(SnapshotPart(header, answer.records, Trailer.unpack(answer.end) if answer.end else None))
 

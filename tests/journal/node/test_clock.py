@@ -127,3 +127,28 @@ async def test_leader_whose_peers_send_no_clocks_uses_its_own_but_deletes_nothin
         assert await skew_of_a_commit_s(leader) == 0
         await trio.sleep(5)
         assert leader.space.compacted == 0 and not leader.journal_clock.problem()
+
+
+@pytest.mark.parametrize("skew_s", [YEAR_S, -YEAR_S])
+async def test_node_with_a_wrong_clock_dates_a_backup_right(autojump_clock, skew_s):
+    """A restore refuses a backup that is from the future."""
+    async with running(3) as cluster:
+        set_clocks(cluster, skew_s)
+        await restart(cluster, 1, 2, 3)
+        await submit(await lead(cluster, 1), put("k"))
+        parts = []
+        cluster.nodes[1].read_snapshot(1, b"", parts.append)
+        await cluster.until(lambda: parts)
+        assert round(parts[0].header.time_ms / 1000 - trio.current_time() - YEAR_S) == 0
+
+
+async def test_of_two_nodes_a_clock_that_creeps_ahead_does_not_win(autojump_clock):
+    async with running(2) as cluster:
+        set_clocks(cluster)
+        await restart(cluster, 1, 2)
+        for skew_s in range(0, 40, 2):
+            set_clocks(cluster, skew_s)
+            await trio.sleep(1.5)
+        for node in cluster.nodes.values():
+            assert "either may be wrong" in node.journal_clock.problem()
+            assert round(node.journal_clock.bounds().earliest - trio.current_time() - YEAR_S) == 0
