@@ -27,7 +27,7 @@ class Replay:
         while waiting:
             await self._storage.write(moves.next_batch(waiting, self._storage)[0], sync=False)
         self._writes += folded.writes
-        self._bytes += len(entry) + folded.older_bytes
+        self._bytes += len(entry) + len(folded.outcome) + folded.older_bytes
         if len(self._writes) >= RECORDS_PER_BATCH or self._bytes >= BYTES_PER_BATCH:
             await self.flush()
         return folded

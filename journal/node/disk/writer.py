@@ -78,8 +78,8 @@ class Writer:
         """Size of the superseded values (history) among the queued key-space records and moves."""
         self._moves: deque[moves.Move] = deque()
         self._moves_bytes = 0
-        self._bytes_behind_moves = 0
-        """Size of the key-space records that were queued while there were moves."""
+        self._measured_bytes = 0
+        """Size of the key-space records that were queued while there were moves, or as large."""
         self.is_holding_back = False
         self.moved_bytes = 0
         """Total size of the superseded values (history) submitted for writing since startup."""
@@ -121,7 +121,7 @@ class Writer:
     def is_behind(self) -> bool:
         """True if the queued key-space records take so much memory that no further slot may be folded. Never
         on a full disk, which must fold the compaction that makes room."""
-        size = max(self.held_bytes - self._moves_bytes, self._bytes_behind_moves)
+        size = max(self.held_bytes - self._moves_bytes, self._measured_bytes)
         return size + RECORD_BYTES * len(self.space_writes) > QUEUED_BYTES_MAX and not self.is_holding_back
 
     # -- queueing ---------------------------------------------------------------------
@@ -133,13 +133,14 @@ class Writer:
             self.log_bytes += len(write[1] or b"")
             self._is_ready = True
 
-    def space(self, writes: Collection[Write], now: float) -> None:
-        """Queue the fold's writes to the key space, in slot order. They need no fsync of their own."""
+    def space(self, writes: Collection[Write], now: float, *, are_large: bool = False) -> None:
+        """Queue the fold's writes to the key space, in slot order. They need no fsync of their own.
+        ``are_large``: they far exceed their entry, so the limits on the log's queues do not bound them."""
         if not self.space_writes:
             self._space_writes_since = now
         self.space_writes.extend(writes)
-        if self._moves:
-            self._bytes_behind_moves += sum([len(key) + len(value or b"") for key, value in writes])
+        if self._moves or are_large:
+            self._measured_bytes += sum([len(key) + len(value or b"") for key, value in writes])
 
     def move(self, versions: Collection[moves.Move]) -> None:
         """Have superseded ``versions`` copied to the history before any queued key-space record is stored."""
@@ -261,7 +262,7 @@ class Writer:
             return
         writes += self.space_writes
         batch.folded = self._host.folded()
-        self.space_writes, self._bytes_behind_moves, self.is_holding_back = [], 0, False
+        self.space_writes, self._measured_bytes, self.is_holding_back = [], 0, False
         if self.held_bytes or self._needless_bytes:
             self._count_moved(self.held_bytes)
             self.replaced_bytes += self._needless_bytes

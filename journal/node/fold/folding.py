@@ -14,7 +14,7 @@ from journal.errors import EntryUnreadable
 from journal.intake.admission import Admission
 from journal.intake.entry_check import EntryValidator
 from journal.node.config import Environment
-from journal.node.disk.writer import Writer
+from journal.node.disk.writer import RECORD_BYTES, Writer
 from journal.node.fold.backlog import Backlog
 from journal.node.fold.tails import TailHub
 from journal.node.requests.commands import CommandQueue
@@ -156,7 +156,8 @@ class Folding:
             self._spent_s = 0.0
             if proposed_at is not None:
                 counters.commit_s.observe(ended - proposed_at)
-            self._writer.space(folded.writes, now)
+            are_large = len(folded.outcome) > len(entry.value) + RECORD_BYTES  # computed values, deleted keys
+            self._writer.space(folded.writes, now, are_large=are_large)
             if folded.moves:
                 self._writer.move(folded.moves)
             if folded.older_bytes:

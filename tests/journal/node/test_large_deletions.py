@@ -2,11 +2,12 @@
 
 import tracemalloc
 
+import msgpack
 import pytest
 import trio
 
 from journal.limits import Limits
-from journal.offers import LeaseGrant, LeaseRevoke, Offer, Put
+from journal.offers import Adjust, LeaseGrant, LeaseRevoke, Offer, Put
 from journal.repair.rebuild import mark, rebuild
 from journal.snapshots.records import walk
 from journal.space import Space
@@ -25,8 +26,11 @@ class Disk(MemoryStorage):
     """A disk on which a write takes 10 ms. It notes the size of the largest."""
 
     largest = 0
+    hangs_until = None
 
     async def write(self, writes, *, sync):
+        if self.hangs_until is not None:
+            await self.hangs_until.wait()
         self.largest = max(self.largest, sum(len(value or b"") for _key, value in writes))
         await trio.sleep(0.01)
         await super().write(writes, sync=sync)
@@ -143,3 +147,38 @@ async def test_rebuild_writes_the_end_of_a_lease_in_small_batches(autojump_clock
     await mark(disk)
     await rebuild(disk, Limits())
     assert versions(disk) == before and disk.largest < 8 * SIZE
+
+
+async def compute(node, times):
+    """Submit small offers, each of which stores a result of ``SIZE``."""
+    await submit(node, Offer((Put(b"k", msgpack.packb({"rest": bytes(SIZE)})),)))
+    for _ in range(times):
+        await submit(node, Offer((Adjust(b"k", {"n": 1}, {}, {}),)))
+
+
+async def test_computed_values_wait_for_a_slow_disk_only_within_a_limit(autojump_clock, nursery, monkeypatch):
+    monkeypatch.setattr("journal.node.disk.writer.QUEUED_BYTES_MAX", 10 * SIZE)
+    cluster = Cluster(nursery, 3)
+    cluster.storages |= {number: Disk() for number in (1, 2, 3)}
+    await cluster.start()
+    leader = await cluster.leader()
+    slow = leader.config.node % 3 + 1
+    cluster.storages[slow].hangs_until = recovered = trio.Event()
+    await compute(leader, 40)
+    queued = sum(len(value or b"") for _key, value in cluster.nodes[slow].parts.writer.space_writes)
+    recovered.set()
+    await cluster.converge()
+    assert queued < 15 * SIZE
+
+
+async def test_rebuild_writes_computed_values_in_small_batches(autojump_clock, nursery, monkeypatch):
+    monkeypatch.setattr("journal.repair.replay.BYTES_PER_BATCH", 2 * SIZE)
+    cluster = Cluster(nursery, 1)
+    cluster.storages[1] = disk = Disk()
+    await cluster.start()
+    await compute(await cluster.leader(), 40)
+    await cluster.kill(1)
+    disk.largest = 0
+    await mark(disk)
+    await rebuild(disk, Limits())
+    assert disk.largest < 8 * SIZE
