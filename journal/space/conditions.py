@@ -65,6 +65,11 @@ class CurrentVersions(Protocol):
         """A function that returns the current record of a key that is not in the cache (``young``)."""
         ...
 
+    @property
+    def bytes_loaded(self) -> int:
+        """A running total of the large records that were read from storage."""
+        ...
+
     def current(self, key: bytes) -> Stored: ...
 
     def rows(
@@ -153,7 +158,7 @@ class Conditions:
                 key = candidate
                 break
         yield len(changed)
-        older = yield from self._recent.changed_after(at, start, end, self._modified)
+        older = yield from self._recent.changed_after(at, start, end, self._modified, self._loaded)
         if older is not None and (key is None or older < key):
             key = older
         return key
@@ -196,6 +201,9 @@ class Conditions:
     def _modified(self, key: bytes) -> int:
         return self._versions.current(key)[MODIFIED]
 
+    def _loaded(self) -> int:
+        return self._versions.bytes_loaded
+
     def doomed(self, offer: Sequence[Any], compacted: int, revision: int) -> Rejected | None:
         """Return a rejection if ``offer`` (packed form) fails a precondition that can never hold again, else
         None. ``Space.doomed`` explains which failures are permanent."""
@@ -221,7 +229,7 @@ class Conditions:
         """Return the rejection for the first range that changed after ``at``, searching within a budget."""
         work = 0
         for index, (start, end) in enumerate(ranges):
-            steps = self._recent.changed_after(at, start, end, self._modified)
+            steps = self._recent.changed_after(at, start, end, self._modified, self._loaded)
             try:
                 while work < EARLY_WORK_MAX:
                     work += next(steps)
@@ -236,7 +244,7 @@ class Conditions:
         """Yield the keys of a range that changed after ``at``. A final None means the search gave up."""
         while True:
             try:
-                next(self._recent.changed_after(at, start, end, self._modified))
+                next(self._recent.changed_after(at, start, end, self._modified, self._loaded))
             except StopIteration as stop:
                 if stop.value is None:
                     return

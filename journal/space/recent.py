@@ -40,6 +40,8 @@ RUNS_UNMERGED = 24
 
 LOOKUPS_PER_STEP = 1_024
 """Keys that a range check looks up before it pauses to let the node do other work."""
+LOADED_BYTES_PER_STEP = 2 * 1024 * 1024
+"""It also pauses once those lookups have read this much from storage, since each reads a whole value."""
 
 
 class _Run:
@@ -150,13 +152,19 @@ class RecentKeys:
         return keys
 
     def changed_after(
-        self, at: int, start: bytes, end: bytes, modified: Callable[[bytes], int]
+        self,
+        at: int,
+        start: bytes,
+        end: bytes,
+        modified: Callable[[bytes], int],
+        loaded: Callable[[], int] = int,
     ) -> Steps[bytes | None]:
         """Return the range's lowest key that was modified after revision ``at``, or None. The index must
-        cover ``at``. ``modified`` returns a key's last modification revision."""
+        cover ``at``. ``modified`` returns a key's last modification revision, and ``loaded`` a running total
+        of the bytes that this has read."""
         assert at >= self.floor, (at, self.floor)
         lowest: bytes | None = None
-        examined = 0
+        examined, loaded_before = 0, loaded()
         for run in self._runs_after(at):
             keys = run.keys
             stop = bisect_left(keys, end) if end else len(keys)
@@ -170,6 +178,9 @@ class RecentKeys:
                 examined += 1
                 if examined % LOOKUPS_PER_STEP == 0:
                     yield LOOKUPS_PER_STEP // OPERATION
+                if loaded() - loaded_before >= LOADED_BYTES_PER_STEP:
+                    yield LOOKUPS_PER_STEP
+                    loaded_before = loaded()
         return lowest
 
     def candidates(self, at: int, start: bytes, end: bytes) -> Iterator[list[bytes]]:

@@ -60,6 +60,10 @@ class _VersionsOverlay:
         self.leave_in_storage = versions.leave_in_storage
         self._versions = versions
 
+    @property
+    def bytes_loaded(self) -> int:
+        return self._versions.bytes_loaded
+
     def current(self, key: bytes) -> Stored:
         return self.young.get(key) or self.load(key)
 

@@ -231,7 +231,7 @@ def change_index_misses_a_change_one_revision_after_the_read(patch: pytest.Monke
 def change_index_reports_keys_changed_before_the_read(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RecentKeys, "changed_after")
     def changed_after(
-        original: Any, self: RecentKeys, at: int, start: bytes, end: bytes, _modified: Any
+        original: Any, self: RecentKeys, at: int, start: bytes, end: bytes, *_lookups: Any
     ) -> Any:
         return original(self, at, start, end, lambda _key: EVER)
 
@@ -240,9 +240,9 @@ def change_index_reports_keys_changed_before_the_read(patch: pytest.MonkeyPatch)
 def change_index_ignores_the_end_of_the_range(patch: pytest.MonkeyPatch) -> None:
     @wrap(patch, RecentKeys, "changed_after")
     def changed_after(
-        original: Any, self: RecentKeys, at: int, start: bytes, _end: bytes, modified: Any
+        original: Any, self: RecentKeys, at: int, start: bytes, _end: bytes, *lookups: Any
     ) -> Any:
-        return original(self, at, start, b"", modified)
+        return original(self, at, start, b"", *lookups)
 
 
 @bug_with(merging=True)

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -321,6 +322,21 @@ def test_reading_large_values_in_one_step_stays_near_the_limit_of_the_cache() ->
     assert space.doomed(offer_to_raw(0, Offer((), reads=keys, at=space.revision))) is None
     assert payload_bytes(space.versions) < 220_000
     assert space.versions._young_bytes + space.versions._old_bytes == payload_bytes(space.versions)
+
+
+def test_check_of_a_recent_range_reads_few_large_values_in_one_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.space.recent.LOADED_BYTES_PER_STEP", 25_000)
+    world = World(cache_bytes_max=50_000)
+    world.offer(*[put(b"k%02d" % number, bytes(10_000)) for number in range(30)], put(b"z"))
+    world.flush()
+    space = world._load()
+    versions, at = space.versions, space.revision - 1
+    offer = offer_to_raw(0, Offer((), ranges=((b"k", b"l"),), at=at))
+    loaded = versions.bytes_loaded
+    assert space.doomed(offer) is None and versions.bytes_loaded - loaded < 40_000
+    totals = [versions.bytes_loaded]
+    totals += [versions.bytes_loaded for _work in space.conditions.check(offer, 0, space.revision)]
+    assert max(after - before for before, after in pairwise([*totals, versions.bytes_loaded])) < 40_000
 
 
 def test_rows_of_large_values_come_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
