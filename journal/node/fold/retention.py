@@ -24,6 +24,8 @@ NOTE_INTERVAL_S: Final = 0.25
 NOTES_MAX: Final = 2_048
 PRECISION: Final = 32
 """Revision ages are sampled, so history may be kept up to 1/N longer than the configured age."""
+STARTUP_WAIT_S_MAX: Final = 3 * 3_600
+"""The longest that a node runs before it compacts by age. One that restarts daily must get to it too."""
 SAMPLES: Final = 64
 """Number of log entries read to date the revisions from before startup."""
 SLACK: Final = 16
@@ -106,7 +108,7 @@ class HistoryAges:
 
         None is at first: if all clocks were wrong at startup, there is time to correct them.
         """
-        if now - self._started < age_s / PRECISION:
+        if now - self._started < min(age_s / PRECISION, STARTUP_WAIT_S_MAX):
             return 0
         return min(
             self._by_uptime.revision_at(now - age_s), self._by_voters.revision_at(self._reached_s - age_s)

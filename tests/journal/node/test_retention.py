@@ -88,6 +88,14 @@ def test_wrong_wall_clock_does_not_age_revisions_from_before_startup(times_s, wa
     assert ages.older_than(160, 10.0) == older_than_150_s
 
 
+def test_long_retention_does_not_need_days_without_a_restart():
+    day_s, wall_s = 86_400, 10**9
+    ages = HistoryAges(0.0, wall_s)
+    ages.load_past([((wall_s - 400 * day_s) * 1000, 1), (wall_s * 1000, 2)])
+    ages.note_time(Bounds(wall_s, wall_s), 2)
+    assert [ages.older_than(365 * day_s, hours * 3600) for hours in (2, 4)] == [0, 1]
+
+
 def test_history_size_limit_shrinks_with_free_space_and_is_absent_if_retention_is_only_by_age():
     sizes = {"capacity": 10_000, "reserve": 160}
     assert history_bytes_max(Retention(disk_percent=10), available=9_000, **sizes) == 1_000
