@@ -12,9 +12,10 @@ from typing import Any, Final, Protocol
 
 from journal.intake.footprint import BYTES_PER_WORK, ROW_WORK, ROWS_TOGETHER, Footprint
 from journal.intake.rewrites import Worthwhile, count_tombstones
+from journal.limits import FOLD_VALUE_BYTES_MAX
 from journal.offer_parts import AT, KEY, KIND, LEASE_ID, MUTATIONS, OFFERS, PUT_LEASE, RANGE, RANGES, RawOffer
 from journal.offers import DELETE_RANGE, LEASE_REVOKE, PUT
-from journal.space import Space
+from journal.space import Space, recent
 from journal.space.fold import LOADED_BYTES_PER_WORK
 from journal.space.range_set import RangeSet
 from journal.space.record import MODIFIED, PAYLOAD
@@ -136,8 +137,13 @@ class Estimator:
             if space.conditions.recent_floor <= offer[AT] < space.revision:
                 keys += space.conditions.recent.count_candidates(offer[AT], start, end)
                 yield 1
-        # Most of them have usually changed, and then the early check rejects the offer at the first.
-        return work if keys >= OPERATION and space.doomed(offer) else work + keys // OPERATION
+        loaded = space.versions.bytes_loaded
+        if keys >= OPERATION and space.doomed(offer):
+            return work  # most of them have usually changed, and the early check stops at the first
+        if space.versions.bytes_loaded - loaded >= recent.LOADED_BYTES_PER_STEP:
+            # That check gave up on large values that are not cached. The fold may read any number more.
+            work += keys * FOLD_VALUE_BYTES_MAX // LOADED_BYTES_PER_WORK
+        return work + keys // OPERATION
 
     def _scan_work(self, offer: RawOffer, work_max: int) -> Steps[int]:
         """Return the work of the fold's scan for an old condition. Counting stops above ``work_max``."""

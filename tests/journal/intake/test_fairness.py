@@ -36,7 +36,7 @@ from journal.security.identity import Identity, Role
 from journal.security.policy import Caller
 from tests.journal.intake.test_aside import rows_read
 from tests.journal.intake.test_rewrites import Leader, grow_old
-from tests.journal.space.world import LIMITS, batch
+from tests.journal.space.world import LIMITS, World, batch
 from tests.support.journal.forwarding import forwarded
 
 __all__ = ["rows_read"]
@@ -281,3 +281,12 @@ def test_clients_of_one_party_divide_its_share_of_a_congested_link() -> None:
         queue.add("many", b"%d" % number, 1_000, "many")
     queue.add("one", b"", 2_000, "one")
     assert queue.take().index("one") <= 2
+
+
+def test_recent_range_over_large_uncached_values_is_charged_for_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.space.recent.LOADED_BYTES_PER_STEP", 25_000)
+    world = World(cache_bytes_max=20_000)
+    world.offer(filling(30, bytes(10_000)), PUT)
+    world.flush()
+    offer = Offer((Put(b"mine", b""),), ranges=(RANGE,), at=1)
+    assert folded_before_small_write(Leader(world=world), [offer] * 200) < 20
