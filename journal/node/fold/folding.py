@@ -122,7 +122,9 @@ class Folding:
         """Fold up to ``work_max`` of queued entries; return the offer count. Raises ``EntryUnreadable``."""
         offers = work = 0
         counters, clock = self._counters, self._clock
-        while self._waiting and work < self.work_max and not self.waits_for_disk:
+        while self._waiting and work < self.work_max:
+            if self._writer.space_writes and self.waits_for_disk:
+                break
             entry = self._waiting[0]
             started = clock.now()
             try:

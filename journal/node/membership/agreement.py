@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from journal.errors import StorageFailed
 from journal.node.config import Environment
 from journal.node.disk.writer import Writer
 from journal.node.membership.incarnations import Identities
@@ -27,6 +28,8 @@ class Agreement:
         self._core, self._identities, self._writer = core, identities, writer
         self._clock, self._log, self._wake = env.clock, env.log, wake
         self._was_in_doubt = False
+        self._failure: StorageFailed | None = None
+        """A read that failed outside the node's loop. Only the loop can stop the node with it."""
 
     def refusal(self) -> str:
         """Return why this node serves no client; empty if it does. A disowned one can no longer compare."""
@@ -41,9 +44,12 @@ class Agreement:
         if type(message) not in CHAINED_MESSAGES or self._identities.disowned:
             return sender not in chains.disputes
         now = self._clock.now()
-        agrees = message.folded is None or chains.hear(sender, message.folded, now)
-        if type(message) is Compare:
-            chains.on_compare(sender, message, now)
+        try:
+            agrees = message.folded is None or chains.hear(sender, message.folded, now)
+            if type(message) is Compare:
+                chains.on_compare(sender, message, now)
+        except StorageFailed as failure:
+            self._failure, chains.has_news, agrees = failure, True, False
         if chains.has_news:
             self._wake()
         return agrees and type(message) is not Compare and sender not in chains.disputes
@@ -62,6 +68,8 @@ class Agreement:
 
     def settle(self, now: float) -> list[Envelope]:
         """Store the disputes and tell the Paxos core of them; return the messages that are due."""
+        if self._failure is not None:
+            raise self._failure
         chains, core = self.chains, self._core
         writes, envelopes = chains.settle(now)
         self._writer.log(writes)

@@ -10,7 +10,7 @@ import trio
 from journal.connection import LOCAL
 from journal.connection_local import LocalConnection
 from journal.entries import NOOP
-from journal.errors import Unavailable
+from journal.errors import StorageFailed, Unavailable
 from journal.node import Node
 from journal.paxos.changes import AddLearner, Remove
 from journal.paxos.messages import CHAINED_MESSAGES, Compare, Envelope
@@ -232,3 +232,15 @@ async def test_snapshot_of_a_disputed_node_does_not_make_its_majority(autojump_c
         await trio.sleep(20)
         assert not cluster.nodes[away.config.node].counters.snapshots_installed
         assert alarm_of(leader) == alarm_of(other) == "disputed"
+
+
+async def test_read_that_fails_while_a_chain_is_compared_stops_only_that_node(autojump_clock):
+    def unreadable(_slot):
+        raise StorageFailed("a block is damaged")
+
+    async with running(3) as cluster:
+        leader, follower, _other = await roles(cluster)
+        follower.space.slots.chain_at = unreadable
+        await cluster.until(lambda: cluster.failures)
+        assert list(cluster.failures) == [follower.config.node]
+        await submit(leader, put("later"))
