@@ -49,7 +49,8 @@ def test_seed_that_once_found_a_bug_now_passes(seed: int) -> None:
 
 @pytest.mark.slow
 def test_offers_succeed_with_two_full_disks_of_five() -> None:
-    result = simulate(only_full_disks(draw(5)).with_settings(["nodes=5", "storm_s=6", "clients=1"]))
+    settings = ["nodes=5", "storm_s=6", "clients=1", "scenarios=lock,transactions"]
+    result = simulate(only_full_disks(draw(5)).with_settings(settings))
     assert result.ok, result.violations[0]
     assert result.counts["rests"]
 
