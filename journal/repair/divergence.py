@@ -12,7 +12,8 @@ to choose a second value, or if a node folds a wrong entry or state. They then d
   so a majority that agrees goes on, and nobody else can.
 * **In doubt** is a node that has a dispute with a voter, and has not lately heard a majority agree with it
   at that slot. It serves no client and does not lead. It still votes for, and sends entries to, the peers
-  that it has no dispute with: one that lags must catch up before it can settle the matter.
+  that it has no dispute with: one that lags must catch up before it can settle the matter. Until it has
+  folded that slot, its last one counts instead, or a majority might never choose the slot.
 * **Outvoted** is a node that is shown another chain which a majority has. It stops participating for good.
   It must first hear from each member of that majority, because meeting them may expose one as an old copy.
 
@@ -115,6 +116,8 @@ class ChainComparison:
                 self._compare(peer, reached[-1], now)
             if ahead:
                 self.due_slot = min(self.due_slot, ahead[0].slot)
+        if self.disputes:
+            self._judge(now)
 
     def on_compare(self, sender: NodeId, message: Compare, now: float) -> None:
         if message.wants_reply:
@@ -188,7 +191,11 @@ class ChainComparison:
         return {peer: slot for peer, slot in self.disputes.items() if peer in voters}
 
     def _judge(self, now: float) -> None:
-        is_in_doubt = self._upheld_slot(now) < max(self._disputes_with_voters().values(), default=0)
+        disputed, applied = max(self._disputes_with_voters().values(), default=0), self._space.applied
+        if disputed > applied:  # a value conflict, or a rebuilt key space
+            self.due_slot = min(self.due_slot, applied + 1)
+        upholders = self._agreeing_voters(min(disputed, applied), now) - self.disputes.keys()
+        is_in_doubt = disputed > 0 and not is_quorum(upholders, self._core.membership.voter_ids)
         if is_in_doubt != self.is_in_doubt:
             self.doubted_since = now if is_in_doubt else inf
             self._ask_at, self.has_news = now, True

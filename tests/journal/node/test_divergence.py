@@ -1,6 +1,6 @@
 """Nodes compare their chains. One that differs from a majority is out; without a majority none serves."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -13,7 +13,7 @@ from journal.entries import NOOP
 from journal.errors import StorageFailed, Unavailable
 from journal.node import Node
 from journal.paxos.changes import AddLearner, Remove
-from journal.paxos.messages import CHAINED_MESSAGES, Compare, Envelope
+from journal.paxos.messages import CHAINED_MESSAGES, Accept, Compare, Envelope, PreVote
 from journal.repair.rebuild import mark, rebuild
 from journal.storage.records import DISPUTES
 from journal.types import NodeId, Revision
@@ -134,6 +134,37 @@ async def test_two_that_differ_serve_nothing_until_the_third_returns(autojump_cl
         await cluster.start(away.config.node)
         await cluster.until(lambda: alarm_of(wrong) == "diverged" and not right.alarms())
         assert await submit(await cluster.leader(), put("other")) == [3]
+
+
+async def test_majority_goes_on_if_it_has_not_folded_the_slot_in_dispute(autojump_clock: object) -> None:
+    async with running(3) as cluster:
+        wrong, *others = await roles(cluster)
+        number, post = wrong.config.node, cluster.network.post
+
+        def only_another_value(envelopes: Sequence[Envelope]) -> None:
+            for sent in envelopes:
+                if type(message := sent.message) is Accept:
+                    value = message.value.replace(b"carol", b"alice")
+                    post([sent._replace(message=replace(message, value=value))])
+                elif sent.sender != number:
+                    post([sent])
+
+        cluster.network.post = only_another_value  # type: ignore[method-assign]
+        intercept(cluster, lambda sent: type(sent.message) is not PreVote)
+        await submit(wrong, put("owner", "carol"))
+        await cluster.until(lambda: wrong.parts.writer.flushed == wrong.space.applied)
+        await cluster.kill(number)
+        cluster.network.post = post  # type: ignore[method-assign]
+        intercept(cluster, lambda sent: type(sent.message) is not PreVote or sent.sender == number)
+        await cluster.start(number)
+        await cluster.until(lambda: all(node.parts.agreement.chains.disputes for node in others))
+        await trio.sleep(5)  # a campaign that began before the dispute is over
+        cluster.network.post = post  # type: ignore[method-assign]
+
+        await cluster.until(lambda: alarm_of(cluster.nodes[number]) == "diverged")
+        await trio.sleep(1)
+        assert await submit(await cluster.leader(other_than=number), put("other")) == [3]
+        assert not any(node.alarms() for node in others)
 
 
 async def test_leader_in_doubt_gives_no_verdict_and_then_goes_on(autojump_clock: object) -> None:
