@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from cluster.kinds import Kind
 from journal.model import lease_pause
+from journal.snapshots.first_revision import FIRST_REVISION_MAX
 from journal.snapshots.old_leases import Pause
 from journal.space import Space
 from journal.util.files import write_atomically
@@ -25,7 +26,8 @@ class Beginning(NamedTuple):
             return ""
         return (
             f"For its first {self.pause_s:g} s no client can take a lock or attach a key to a lease, because"
-            f" old holders may still run. If none does, `synod del {lease_pause.KEY.decode()}` ends that."
+            " old holders may still run. If none does,"
+            f" `synod del --force {lease_pause.KEY.decode()}` ends that."
         )
 
 
@@ -58,13 +60,17 @@ def note_first_revision(old_cluster: str, new_cluster: str, revision: int) -> No
 
 
 def _file() -> Path:
-    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")  # noqa: PTH111
-    return Path(state, "synod", "restores.json")
+    """Raises ``FileNotFoundError`` if this user has no home."""
+    for state in (os.environ.get("XDG_STATE_HOME", ""), os.path.expanduser("~/.local/state")):  # noqa: PTH111
+        if Path(state).is_absolute():
+            return Path(state, "synod", "restores.json")
+    raise FileNotFoundError("this user has no home")
 
 
 def _read() -> dict[str, int]:
     """Return the first revisions by cluster id. The file only backs up the clock, so it may be missing."""
     try:
-        return {name: int(first) for name, first in json.loads(_file().read_bytes()).items()}
-    except OSError, ValueError, TypeError, AttributeError, OverflowError:
+        entries = json.loads(_file().read_bytes()).items()
+    except OSError, ValueError, AttributeError, RecursionError:
         return {}
+    return {name: first for name, first in entries if type(first) is int and 0 < first <= FIRST_REVISION_MAX}

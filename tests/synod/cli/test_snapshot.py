@@ -108,6 +108,19 @@ def test_the_same_commands_on_several_machines_raise_the_fencing_token_each_time
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("here")
+def test_the_command_that_a_restore_names_ends_its_pause(synod: Synod, tmp_path: Path) -> None:
+    synod("snapshot", "save", file := str(tmp_path / "saved.synod"))
+    at = f"127.0.0.1:{free_ports(1)[0]}"
+    told = synod("snapshot", "restore", file, "--dir", str(tmp_path / "new"), "--members", f"1={at}").out
+    [advice] = re.findall(r"`synod (del .*?)`", told)
+    with started(re.findall(r"synod node .*", told)):
+        assert synod(*advice.split(), "--endpoints", at, "--timeout", str(READY_S)).code == 0
+        with sync.connect([at]) as journal:
+            journal.put(b"short-lived", b"", ttl_s=5)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("here")
 def test_a_revision_whose_history_is_gone_is_refused(
     synod: Synod, cluster: LocalCluster, tmp_path: Path
 ) -> None:
