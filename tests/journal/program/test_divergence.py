@@ -17,10 +17,11 @@ from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import STATE
 from journal.storage.state import read_state
 from journal.sync import connect
-from synod.local import LocalCluster
+from synod.local.state import free_ports
 from tests.journal.program.test_rejoin import PATIENT, copied, put_back
 from tests.journal.program.test_rejoin import rejoining as rejoining
 from tests.support.members import Chaos, synod, view, voters
+from tests.support.restored_nodes import started
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -80,14 +81,10 @@ def test_without_a_majority_none_serves_and_the_advice_restores_either_history(
     file = str(tmp_path / "chosen")
     assert "different histories" in synod("snapshot", "save", file, "--from-folder", here[1]).err
     assert synod(*advice.replace("FILE", file).replace("DIR", str(cluster.node_folder(1))).split()).code == 0
-    assert synod("snapshot", "restore", file, "--dir", str(tmp_path / "new")).code == 0
-    restored = LocalCluster.load(tmp_path / "new")
-    try:
-        restored.start()
-        with connect(restored.endpoints, config=PATIENT) as journal:
-            assert journal.get(b"owner").value == b"alice"
-    finally:
-        restored.stop()
+    at = f"127.0.0.1:{free_ports(1)[0]}"
+    told = synod("snapshot", "restore", file, "--dir", str(tmp_path / "new"), "--members", f"1={at}")
+    with started(re.findall(r"synod node .*", told.out)), connect([at], config=PATIENT) as journal:
+        assert journal.get(b"owner").value == b"alice"
 
 
 def test_outvoted_node_rejoins_and_keeps_its_directory(
