@@ -34,6 +34,10 @@ DEFERRED_REPLIES_MAX = 64
 
 INBOX_MESSAGES_MAX = 20_000
 """Limit on queued messages. Further ones are dropped, which the protocol tolerates."""
+INBOX_BYTES_MAX, SMALL_BYTES = 128 * 1024 * 1024, 1_024
+"""The same for their size. Small ones still pass, so that no heartbeat or vote is lost behind entries."""
+UNFOLDED_BYTES_MAX = 64 * 1024 * 1024
+"""A node whose fold is this far behind drops further entries, and requests them once it has caught up."""
 
 _CALLS = (Forward, Forwarded)
 VALUE_MESSAGES = (Accept, Learned)
@@ -55,7 +59,10 @@ class Host(Protocol):
 class Inbox:
     def __init__(self, parts: Parts, node: Host, serve: Serve) -> None:
         self.messages: list[Envelope] = []
+        self.bytes = 0
+        """Size of the queued messages that ``deliver`` has received."""
         self.limits = parts.env.config.limits
+        self._own_id = parts.env.config.node
         self._deferred_replies: list[tuple[float, Envelope]] = []
         """Heartbeat replies and late votes, which only show a peer's progress, with their arrival times."""
         self._node = node
@@ -71,6 +78,7 @@ class Inbox:
         self._snapshots = parts.snapshots
         self._disk_repair = parts.care
         self._writer = parts.writer
+        self._folding = parts.folding
         self._forwarder, self._receiver, self._serve = parts.forwarder, parts.receiver, serve
 
     def __len__(self) -> int:
@@ -87,8 +95,11 @@ class Inbox:
             may_wait = type(message) is HeartbeatReply and not self._core.awaits_answers
         if may_wait and len(self._deferred_replies) < min(DEFERRED_REPLIES_MAX, self.limits.turn_answers_max):
             self._deferred_replies.append((self._clock.now(), envelope))
-        elif len(self.messages) < INBOX_MESSAGES_MAX:
+        elif len(self.messages) < INBOX_MESSAGES_MAX and (
+            (size := message_bytes(message)) <= SMALL_BYTES or self.bytes + size <= INBOX_BYTES_MAX
+        ):
             self.messages.append(envelope)
+            self.bytes += size
             if type(message) in IDLE_MESSAGES or (
                 type(message) in _CALLS and self._is_about_renewals(message)
             ):
@@ -127,17 +138,24 @@ class Inbox:
         if not inbox:
             return
         self.messages = []
-        limits, checked, step = self.limits, self._validator, self._core.step
         if len(inbox) > messages_max:
             self._requeue_from(inbox, messages_max)
-        if self._identities.disowned:
-            return
+        if not self._identities.disowned:
+            self._step_messages(inbox, now)
+        if self.messages:
+            self.bytes -= sum([message_bytes(each.message) for each in inbox if each.sender != self._own_id])
+        else:
+            self.bytes = 0
+
+    def _step_messages(self, inbox: list[Envelope], now: float) -> None:
+        """Process ``inbox``. What exceeds the budget is moved from there back to the queue."""
+        limits, checked, step = self.limits, self._validator, self._core.step
         taken, work_max = 0, checked.work + limits.turn_work_max
         for index, envelope in enumerate(inbox):
             message = envelope.message
             try:
                 if type(message) in VALUE_MESSAGES:
-                    if self._is_write_queue_full(taken):
+                    if self._has_no_room(taken):
                         continue
                     if isinstance(message, Learned) and not checked.prepare(message.entries, work_max):
                         self._requeue_from(inbox, index)
@@ -189,7 +207,10 @@ class Inbox:
             del inbox[index:]
             self._node.wake()
 
-    def _is_write_queue_full(self, taken: int) -> bool:
-        """Return whether the disk's queue is full, so that an entry must be dropped; it is resent or
-        requested later. ``taken``: bytes of the entries just processed, which are not in that queue yet."""
-        return self._writer.log_bytes + taken >= self.limits.write_queue_bytes_max
+    def _has_no_room(self, taken: int) -> bool:
+        """Return whether the disk's queue or the fold's is full, so that an entry must be dropped; it is
+        resent or requested later. ``taken``: bytes of the entries just processed, not queued yet."""
+        return self._writer.log_bytes + taken >= self.limits.write_queue_bytes_max or (
+            # With nothing left to fold, the bytes wait for a disk, which may need a compaction's entry.
+            self._folding.bytes >= UNFOLDED_BYTES_MAX and bool(self._folding)
+        )

@@ -20,7 +20,7 @@ from journal.errors import (
     Unavailable,
 )
 from journal.limits import Limits
-from journal.node import NodeConfig
+from journal.node import NodeConfig, inbox
 from journal.offers import LeaseGrant, Offer, Put, Reason, Rejected, pack_batch, pack_offer
 from journal.paxos.config import PaxosConfig
 from journal.paxos.effects import Effects
@@ -461,6 +461,43 @@ async def test_write_queue_bound_holds_for_accepts_that_arrive_together(autojump
         slow._inbox.step(now)
         slow.drain(now)
         assert bound / 2 < slow.parts.writer.log_bytes < bound + 2_000
+
+
+async def test_the_inbox_is_bounded_in_bytes_but_takes_small_messages(autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr(inbox, "INBOX_BYTES_MAX", 50_000)
+    async with running(3, Limits(turn_answers_max=2)) as cluster:
+        leader = await cluster.leader()
+        await submit(leader, put("first"))
+        await cluster.converge()
+        follower = next(node for node in cluster.nodes.values() if node is not leader)
+        queue = follower._inbox
+
+        def repeat_first_slot(size: int) -> None:
+            accept = Accept(leader.parts.core.ballot, Slot(1), bytes(size - 96), Slot(1))
+            queue.deliver(Envelope(leader.config.node, follower.config.node, accept))
+
+        await cluster.until(lambda: not queue)
+        for size in [10_000] * 20 + [100]:
+            repeat_first_slot(size)
+        assert (len(queue), queue.bytes, follower.counters.inbox_dropped) == (6, 50_100, 15)
+        queue.step(trio.current_time())
+        assert queue.bytes == 50_100 - 10_000 * (6 - len(queue)) < 50_000
+        await cluster.until(lambda: not queue)
+        assert queue.bytes == 0
+
+
+async def test_entries_that_wait_for_a_followers_fold_are_bounded(autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr(inbox, "UNFOLDED_BYTES_MAX", 20_000)
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        slow = next(node for node in cluster.nodes.values() if node is not leader)
+        with monkeypatch.context() as patch:
+            patch.setattr(slow, "_fold", lambda _now: None)
+            for number in range(100):
+                await submit(leader, put(f"k{number % 7}", "v" * 1000))
+            assert 20_000 <= slow.parts.folding.bytes < 30_000
+        await cluster.converge()
+        assert slow.space.revision == 100
 
 
 async def test_leader_with_a_full_write_queue_stops_proposing(
