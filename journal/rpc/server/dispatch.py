@@ -152,6 +152,7 @@ class Dispatcher:
         self._applications_calls: set[Call] = set()  # a part of those
         self._applications_calls_max = max(1, edge.limits.direct_calls_max // 3)
         self._waiting = 0  # calls that a client is waiting for
+        self._applications_waiting = 0  # a part of those
         self._is_closing = False
         self._expiry: asyncio.TimerHandle | None = None
         self._held_bytes = 0
@@ -289,6 +290,7 @@ class Dispatcher:
 
     def begun(self, call: Call) -> None:
         self._waiting += 1
+        self._applications_waiting += (is_application := call.caller.grant is not None)
         limit = self._edge.limits.direct_calls_max
         begin = call.route.begin
         if refusal := self._unauthenticated.refusal(call):
@@ -300,16 +302,19 @@ class Dispatcher:
             _has_priority(call) and self._waiting <= 2 * limit
         ):
             self._fail(call, Overloaded("direct_calls_max", limit, RETRY_AFTER_MS))
-        elif (
-            len(self._applications_calls) >= self._applications_calls_max
-            and call.caller.grant
-            and not _has_priority(call)
-        ):
+        elif is_application and self._exceeds_applications_share(call):
             self._fail(
                 call, Overloaded("application_calls_max", self._applications_calls_max, RETRY_AFTER_MS)
             )
         elif begin is not None:
             begin(call)
+
+    def _exceeds_applications_share(self, call: Call) -> bool:
+        """Return whether applications have too many calls for this new one. Renewals get as many again."""
+        limit = self._applications_calls_max
+        if _has_priority(call):
+            return self._applications_waiting > 2 * limit
+        return self._applications_waiting > limit or len(self._applications_calls) >= limit
 
     def _admit_over_limit(self, call: Call) -> bool:
         route: _Route = call.route
@@ -317,6 +322,7 @@ class Dispatcher:
 
     def ended(self, call: Call) -> None:
         self._waiting -= 1
+        self._applications_waiting -= call.caller.grant is not None
 
     def route(self, path: str, metadata: Mapping[str, str]) -> _Route:
         try:
@@ -424,11 +430,14 @@ class Dispatcher:
 
         self._submissions.take(request, reply, call.caller)
         self._calls.add(call)  # the response is sent in a later callback
+        if call.caller.grant:
+            self._applications_calls.add(call)
 
     def _answer(self) -> None:
         answers, self._answers = self._answers, []
         for call, answer in answers:
             self._calls.discard(call)
+            self._applications_calls.discard(call)
             if call.is_over:
                 continue
             try:

@@ -126,6 +126,31 @@ def test_applications_leave_connections_calls_and_streams_to_the_cluster(tmp_pat
     run()
 
 
+@pytest.mark.parametrize("is_sent", [True, False], ids=["unanswered offers", "unsent requests"])
+def test_all_open_calls_of_applications_count_towards_their_share(tmp_path, is_sent):
+    authority = Authority.new(CLUSTER)
+    own, agent_identity = made(tmp_path / "own", authority, "node", "1"), made(tmp_path / "agent", authority)
+    application_identity = made(tmp_path / "a", authority, "app", "a", grant=grant_of([b"a/"]))
+
+    @guest
+    async def run():
+        async with served(edge=EdgeLimits(direct_calls_max=6), access=Access(own, Tls.REQUIRE)) as here:
+            application, agent = (channel(here.endpoint, it) for it in (application_identity, agent_identity))
+            here.node.submit = lambda *_arguments, **_options: None  # it never answers
+
+            async def open_calls():
+                submit = application.stream_unary(methods.SUBMIT_ONCE.path, methods.encode)
+                return [submit(iter([SUBMIT])) if is_sent else submit() for _ in range(6)]
+
+            calls = await bridge.host().run(open_calls)
+            await eventually(lambda: here.node.counters.limits_hit["application_calls_max"] == 4)
+            await call(agent, methods.GET, pb.GetRequest(keys=[b"a"]))
+            del calls
+            await close(application, agent)
+
+    run()
+
+
 @guest
 async def test_direct_connections_max_limits_the_main_port():
     async with served(edge=EdgeLimits(direct_connections_max=1)) as here:
