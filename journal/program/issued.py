@@ -96,7 +96,7 @@ def forget_revoked_nodes(stored: Iterable[tuple[bytes, Record]], origin: Origin)
 
 
 async def _enter(journal: Journal, registrar: Registrar, file: Path, cluster: str) -> None:
-    """Record a certificate, unless the journal has this or a later one for that identity."""
+    """Record a certificate. If the journal has a later one for that identity, only note its lease ids."""
     try:
         described = registrar.describe(await trio.Path(file).read_bytes())
     except OSError:
@@ -106,14 +106,17 @@ async def _enter(journal: Journal, registrar: Registrar, file: Path, cluster: st
     identity, issued = described
     key = issued_key(identity.short)
     while True:
-        record = await journal.get(key)
+        record, new = await journal.get(key), issued
         with suppress(InvalidRequest):
             recorded = None if record is None else read_issued(record.value)
             if recorded is not None and recorded.serial >= issued.serial and not recorded.before_restore:
-                return
+                if (new := recorded.with_leases_of(issued, identity)) == recorded:
+                    return
+            elif recorded is not None:
+                new = issued.with_leases_of(recorded, identity)
         expect = ((key, 0 if record is None else record.mod),)
         with suppress(OfferRejected):
             await journal.offer(
-                Offer((Put(key, issued.pack()),), expect=expect, label=f"{identity.short} issued")
+                Offer((Put(key, new.pack()),), expect=expect, label=f"{identity.short} issued")
             )
             return

@@ -30,6 +30,8 @@ BINDINGS: Final = b"identity/clusters/"
 """Key prefix (then ``ROLE/NAME``) of the records that restrict an identity to certain ECS clusters."""
 PERMANENT_SERIAL: Final = 1 << 150
 """Revoking the serials below this revokes an identity permanently: no renewal can get a higher one."""
+EARLIER_LEASES_MAX: Final = 32
+"""The most earlier sets of prefixes whose leases end when an application is revoked."""
 
 
 class Authorities(NamedTuple):
@@ -62,6 +64,8 @@ class Issued(NamedTuple):
     """The latest expiry time of the identity's earlier certificates, which may outlive this one."""
     grant: Grant | None = None
     """An application's keys, to show them: only the certificate grants anything."""
+    earlier_leases: tuple[int, ...] = ()
+    """The start of ``Identity.leases`` for each earlier certificate with other prefixes, oldest first."""
 
     @property
     def all_expire_s(self) -> int:
@@ -71,7 +75,16 @@ class Issued(NamedTuple):
         fields = self._asdict() | {"serial": str(self.serial)}  # too large for many JSON parsers
         if grant := fields.pop("grant"):
             fields["grant"] = str(grant)
+        if earlier := fields.pop("earlier_leases"):
+            fields["earlier_leases"] = list(map(str, earlier))
         return _pack(fields)
+
+    def with_leases_of(self, other: Issued, who: Identity) -> Issued:
+        """Return this record of ``who``, which also names the leases of an ``other`` one of that name."""
+        own, others = (who._replace(grant=issued.grant).leases.start for issued in (self, other))
+        known = dict.fromkeys((*self.earlier_leases, *other.earlier_leases, others if other.grant else own))
+        known.pop(own, None)
+        return self._replace(earlier_leases=tuple(known)[-EARLIER_LEASES_MAX:])
 
 
 class Token(NamedTuple):
@@ -109,15 +122,16 @@ def revoked_key(who: str) -> bytes:
     return REVOKED + who.encode()
 
 
-def pack_revoked(below: int, first_lease: int = 0) -> bytes:
-    """``first_lease``: the start of ``Identity.leases``, if the leader is to end those leases."""
-    return _pack({"below": str(below)} | ({"leases": str(first_lease)} if first_lease else {}))
+def pack_revoked(below: int, *first_leases: int) -> bytes:
+    """``first_leases``: the start of each ``Identity.leases`` that the leader is to end, or 0 for none."""
+    leases = [str(first) for first in first_leases if first]
+    return _pack({"below": str(below)} | ({"leases": leases} if leases else {}))
 
 
-def revoked_leases(value: bytes) -> int:
-    """Return the ``first_lease`` of the value at ``revoked_key``; 0 if the revocation ends no leases."""
+def revoked_leases(value: bytes) -> list[int]:
+    """Return the ``first_leases`` of the value at ``revoked_key``."""
     with _fields(REVOKED, value) as fields:
-        return int(fields["leases"]) if "leases" in fields else 0
+        return [first for first in map(int, fields.get("leases", ())) if first]
 
 
 def revoked_below(value: bytes | None) -> int:
@@ -150,7 +164,8 @@ def read_issued(value: bytes) -> Issued:
         grant = None
         with suppress(KeyError, ValueError):  # a later release may have further restrictions
             grant = parse_grant(str(fields["grant"]))
-        return Issued(serial, fields["authority"], expires_s, before_restore, earlier_s, grant)
+        earlier = tuple(map(int, fields.get("earlier_leases", ())))
+        return Issued(serial, fields["authority"], expires_s, before_restore, earlier_s, grant, earlier)
 
 
 def read_authorities(value: bytes | None) -> Authorities | None:

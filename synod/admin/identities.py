@@ -18,6 +18,7 @@ from journal.security.records import (
     ISSUED,
     REVOKED,
     TOKENS,
+    Issued,
     Token,
     issued_key,
     pack_revoked,
@@ -127,15 +128,15 @@ async def revoke(journal: Journal, name: str, *, is_unlisted: bool = False, forc
     cancelled = [Delete(key) for key, named in tokens.items() if named == who]
     now = await journal_time(journal)
     record = await journal.get(issued_key(who))
-    newest = read_issued(record.value).serial if record is not None else 0
-    below = max(new_serial(now), newest + 1)  # the clock of who signed it may be ahead
+    newest = read_issued(record.value) if record is not None else Issued(0, "", 0)
+    below = max(new_serial(now), newest.serial + 1)  # the clock of who signed it may be ahead
     key, unchanged = revoked_key(who), (issued_key(who), record.mod if record is not None else 0)
-    first_lease = leases_of(who, read_issued(record.value).grant if record is not None else None).start
+    first_leases = leases_of(who, newest.grant).start, *newest.earlier_leases
     try:
-        revocation = Put(key, pack_revoked(below, first_lease))
+        revocation = Put(key, pack_revoked(below, *first_leases))
         await journal.offer(Offer((revocation, *cancelled), expect=(unchanged,), label="synod revoke"))
     except OfferRejected:  # it has just renewed, and may do so again and again: get ahead of it
-        ahead = pack_revoked(below + (AHEAD_S * 1000 << 64), first_lease)
+        ahead = pack_revoked(below + (AHEAD_S * 1000 << 64), *first_leases)
         await journal.offer(Offer((Put(key, ahead), *cancelled), label="synod revoke"))
     return Revoked(who, who in known and known[who].is_revoked, len(cancelled))
 

@@ -74,7 +74,7 @@ class Roster:
         revocations = {}
         for who, record in self._records(REVOKED):
             with suppress(InvalidRequest):
-                if first := revoked_leases(record.value):
+                for first in revoked_leases(record.value):
                     revocations[first] = _Revocation(who, record.mod, revoked_below(record.value))
         self._revocations = revocations
 

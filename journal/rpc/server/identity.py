@@ -253,9 +253,10 @@ class IdentityService:
 
     def _record_issued(self, who: Identity, issued: Issued) -> Put:
         """Return the mutation that records an identity's new certificate."""
-        previous = self._read(issued_key(who.short))
-        earlier_s = read_issued(previous).all_expire_s if previous else 0
-        return Put(issued_key(who.short), issued._replace(earlier_expires_s=earlier_s).pack())
+        if value := self._read(issued_key(who.short)):
+            previous = read_issued(value)
+            issued = issued.with_leases_of(previous, who)._replace(earlier_expires_s=previous.all_expire_s)
+        return Put(issued_key(who.short), issued.pack())
 
     def _granted(
         self, event: str, caller: Caller, who: Identity, certificate: bytes, issued: Issued

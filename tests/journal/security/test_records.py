@@ -1,8 +1,10 @@
 """Identity records in the journal."""
 
 from journal.security.authority import new_serial
+from journal.security.grants import grant_of
 from journal.security.identity import identity
 from journal.security.records import (
+    EARLIER_LEASES_MAX,
     Authorities,
     Issued,
     Token,
@@ -34,3 +36,12 @@ def test_revocation_applies_to_earlier_serials_of_that_identity_only():
     assert is_revoked(journal.get, AGENT, before)
     assert not is_revoked(journal.get, AGENT, after)
     assert not is_revoked(journal.get, AGENT._replace(name="a2"), before)
+
+
+def test_an_applications_record_keeps_the_leases_of_its_other_prefixes():
+    applications = [identity("test", "app", "shop", grant_of([b"%d/" % number])) for number in range(40)]
+    recorded = Issued(0, "", 0)
+    for who in (*applications, applications[-3], applications[-3]):
+        recorded = read_issued(Issued(1, "", 0, grant=who.grant).with_leases_of(recorded, who).pack())
+    others = [who.leases.start for who in applications if who != applications[-3]]
+    assert list(recorded.earlier_leases) == others[-EARLIER_LEASES_MAX:]

@@ -24,6 +24,7 @@ from journal.rpc.pb.etcd_election_pb2 import LeaderRequest
 from journal.rpc.pb.etcd_lock_pb2 import LockRequest, UnlockRequest
 from journal.rpc.server.usage import LEASES_PER_PAGE
 from journal.security.credentials import OWN, TRUSTED, Credentials
+from journal.security.records import issued_key
 from journal.security.registrar import hosts_in
 from tests.support.journal.etcd import Client, txn
 from tests.support.secure_machines import Machines
@@ -379,3 +380,18 @@ def test_the_operator_lists_and_ends_leases_and_so_does_a_revocation(site, synod
     operator = site.journal(site.operator)
     until(lambda: operator.status().leases < 100 and not listed("--owner=app/many"))
     assert listed()[other].startswith("operator/")
+
+
+def test_a_revocation_ends_the_leases_of_an_earlier_certificate_with_other_prefixes(site, synod):
+    folder, operator = site.issue("moved", "--prefix=before/"), site.journal(site.operator)
+    earlier = Credentials(folder).identity.leases.start
+    site.journal(folder).offer(Offer((LeaseGrant(earlier, 86_400_000), Put(b"before/a", b"", earlier))))
+
+    options = f"--dir={folder}-again", f"--node-dir={site.machines.folder / 'node 1'}"
+    assert synod("ca", "issue", "app", "moved", "--prefix=after/", *options).code == 0
+    later = Credentials(folder.with_name("moved-again")).identity.leases.start
+    again = site.journal(folder.with_name("moved-again"))
+    again.offer(Offer((LeaseGrant(later, 86_400_000), Put(b"after/a", b"", later))))
+    until(lambda: (record := operator.get(issued_key("app/moved"))) and b"earlier_leases" in record.value)
+    assert synod("revoke", "app/moved", *site.machines.target).code == 0
+    until(lambda: operator.get(b"before/a") is None and operator.get(b"after/a") is None)
