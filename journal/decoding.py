@@ -49,7 +49,7 @@ class Commit(NamedTuple):
     revision: Revision
     slot: Slot
     time_ms: int
-    """The leader's wall clock when it proposed the entry; informational."""
+    """When the entry was proposed, by a majority of the nodes' clocks; informational."""
     client: bytes
     sequence: int
     label: str

@@ -28,7 +28,7 @@ UNREADABLE = (ProtocolViolation, ValueError, TypeError, LookupError, OverflowErr
 
 
 def pack_offers(time_ms: int, batches: Sequence[bytes]) -> bytes:
-    """Return an entry of packed client batches. ``time_ms`` is the leader's wall clock; informational."""
+    """Return an entry of packed client batches. ``time_ms`` is the time of day; no verdict depends on it."""
     return _OFFERS_HEADER.pack(KIND_OFFERS, 0x92, 0xCF, time_ms, 0xDD, len(batches)) + b"".join(batches)
 
 

@@ -87,7 +87,7 @@ class Folded:
     kind: int
     """0 for a no-op, else the entry's kind (``entries.KIND_*``)."""
     time_ms: int
-    """The leader's wall clock when it created the entry; 0 if the entry has no timestamp."""
+    """The time of day at which the entry was created; 0 if the entry has no timestamp."""
     before: Revision
     """The journal's revision before this slot."""
     revision: Revision
