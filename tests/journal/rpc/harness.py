@@ -314,6 +314,7 @@ class FakeNode:
         self.is_fold_deferred = False
         self.space = SimpleNamespace(revision=Revision(0), get=lambda key, at=None: None)
         self.tails = SimpleNamespace(mentions={})
+        self.quotas = SimpleNamespace(usages=list)
         self.leader_endpoint = (NodeId(1), "127.0.0.1:1")
         self.counters = Counters()
         self.submitted: list[tuple[bytes, Callable[[list[Verdict] | JournalError], None]]] = []
@@ -348,6 +349,9 @@ class FakeNode:
 
     def check_following(self) -> None:
         """Its disk is never full."""
+
+    def check_readable(self) -> None:
+        """Its history is never disputed."""
 
     def submit(
         self,

@@ -46,6 +46,8 @@ REQUESTS: dict[Method, Any] = {
     methods.CHANGE_MEMBERS: admin_pb2.ChangeMembersRequest(),
     methods.CHAIN: admin_pb2.ChainRequest(),
     methods.ACTIVITY: admin_pb2.ActivityRequest(),
+    methods.USAGE: admin_pb2.UsageRequest(),
+    methods.LEASES: admin_pb2.LeasesRequest(),
     methods.READ_SNAPSHOT: admin_pb2.ReadSnapshotRequest(),
     methods.SEAL: vault_pb2.SealRequest(name=b"a", data=b"b"),
     methods.OPEN: vault_pb2.OpenRequest(name=b"a", sealed=b"b"),

@@ -40,6 +40,8 @@ def test_each_record_type_has_its_own_one_byte_key_prefix() -> None:
         name: value for name, value in vars(records).items() if name.isupper() and type(value) is bytes
     }
     assert families.pop("SUMMARIZED") == records.number_key(records.SUMMARY, 0)
+    assert families.pop("DISPUTES") == records.DISOWNED + b":"
+    assert families.pop("SCRUBBED") == records.STARTS + b":"
     assert len(families) >= 13
     assert len(set(families.values())) == len(families), families
     assert all(len(value) == 1 for value in families.values())
