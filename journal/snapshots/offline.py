@@ -34,7 +34,7 @@ from journal.space import Space
 from journal.storage.identity import Identity, read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.log import LogStore
-from journal.storage.records import OUTCOME, TRANSFER, number_key, verify_checksum
+from journal.storage.records import DISOWNED, DISPUTES, OUTCOME, TRANSFER, number_key, verify_checksum
 from journal.storage.state import read_state
 from journal.types import NodeId, Revision, Slot
 from journal.util.files import exists, is_dir, is_file
@@ -67,14 +67,18 @@ class Salvage:
     undecided: int
     """How many of the last revisions come from entries that were accepted but not known to be chosen."""
     others: tuple[NodeId, ...]
-    """The voters whose directory is missing or an old copy, if they formed a quorum and so could have chosen
-    more. If empty, no acknowledged write is lost."""
+    """The voters whose directory is missing, an old copy or disowned, if they formed a quorum and so could
+    have chosen more. If this and ``diverged`` are empty, no acknowledged write is lost."""
     old_copies: Mapping[NodeId, NodeId]
     """Maps each node whose directory is an outdated copy to a node that has seen it further ahead."""
     last_ms: int
     """The time of the last entry, by the clock of its leader; 0 if unknown."""
     damaged: Slot | None
     """The corrupt slot, if any, at which recovery stopped."""
+    disowned: tuple[NodeId, ...]
+    """The nodes whose directory records that they no longer participate."""
+    diverged: tuple[NodeId, ...]
+    """The nodes whose directory records that a peer, or a majority, has another history."""
 
 
 @dataclass(slots=True)
@@ -241,7 +245,8 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
         raise RecordDamaged(error.key, f"{why} ({best.path})") from None
     memberships = LogStore(storage, Limits()).recover(header.slot, first, header.window_slots_max).memberships
     old = old_copies({member.identity.node: (member.storage, member.synced) for member in opened})
-    current = [member.identity.node for member in opened if member.identity.node not in old]
+    disowned, diverged = _having(DISOWNED, opened), _having(DISPUTES, opened)
+    current = [member.identity.node for member in opened if member.identity.node not in {*old, *disowned}]
     others = could_agree_without(current, memberships, Slot(header.slot + 1))
     facts = [
         DirectorySummary(member.path, member.identity.node, member.survivor.applied, member.revision)
@@ -249,7 +254,14 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
     ]
     damaged = recover_suffix(survivors).damaged
     undecided = header.revision - best.revision
-    return Salvage(header, records, size, tuple(facts), undecided, others, old, last_ms, damaged)
+    return Salvage(
+        header, records, size, tuple(facts), undecided, others, old, last_ms, damaged, disowned, diverged
+    )
+
+
+def _having(key: bytes, opened: Sequence[_Opened]) -> tuple[NodeId, ...]:
+    """Return the nodes whose directory has a record. It is not decoded, so a damaged one counts too."""
+    return tuple(sorted(member.identity.node for member in opened if member.storage.get(key) is not None))
 
 
 async def _fold_accepted(best: _Opened, survivors: Sequence[Survivor]) -> int:

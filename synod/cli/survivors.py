@@ -122,9 +122,11 @@ def salvage_json(salvage: Salvage) -> dict[str, Any]:
             for each in salvage.folders
         ],
         "undecided_revisions": salvage.undecided,
-        "may_be_missing": bool(salvage.others) or salvage.damaged is not None,
+        "may_be_missing": bool(salvage.others or salvage.diverged) or salvage.damaged is not None,
         "could_agree_without": list(salvage.others),
         "old_copies": sorted(salvage.old_copies),
+        "disowned": list(salvage.disowned),
+        "diverged": list(salvage.diverged),
         "last_entry": _when(salvage.last_ms).isoformat() if salvage.last_ms else None,
         "damaged_slot": salvage.damaged,
         "text": "\n".join(what_may_be_missing(salvage)),
@@ -154,18 +156,36 @@ def what_may_be_missing(salvage: Salvage) -> list[str]:
         lines.append(f"Writes from slot {salvage.damaged} on may be missing: its log entry is corrupt.")
     for node, by in sorted(salvage.old_copies.items()):
         lines.append(f"The directory of node {node} is an old copy: node {by} has seen it further ahead.")
-    there = named_nodes([each.node for each in salvage.folders if each.node not in salvage.old_copies])
+    lines += [
+        f"The directory of node {node} is disowned, so it does not count towards a majority."
+        for node in salvage.disowned
+        if node not in salvage.old_copies
+    ]
+    unfit = {*salvage.old_copies, *salvage.disowned}
+    current = [each.node for each in salvage.folders if each.node not in unfit]
+    if salvage.diverged:
+        lines.append(
+            f"The histories have diverged, according to {named_nodes(salvage.diverged)}. Writes that the"
+            " other history acknowledged since the split are left out: keep its directories"
+            " (docs/guides/troubleshooting.md#diverged-nodes)."
+        )
+    elif unfit and salvage.others:
+        lines.append(
+            f"Through {named_nodes(sorted(unfit))}, the histories may have diverged. If so, writes that the"
+            " other history acknowledged since the split are left out."
+        )
     if salvage.others:
         when = f" ({_when(salvage.last_ms):%Y-%m-%d %H:%M:%S} UTC)" if salvage.last_ms else ""
+        without = f" without {named_nodes(current)}" if current else ""
+        earlier = "" if salvage.diverged or unfit else " All earlier writes are included."
         lines.append(
             f"Writes acknowledged after revision {revision}{when} may be missing:"
-            f" {named_nodes(salvage.others)} could have committed more without {there}."
-            " All earlier writes are included."
+            f" {named_nodes(salvage.others)} could have committed more{without}.{earlier}"
         )
-    elif salvage.damaged is None:
+    elif salvage.damaged is None and not salvage.diverged:
         lines.append(
-            f"No acknowledged write is missing: there was no majority without {there}. (This assumes that no"
-            " directory is an old copy.)"
+            f"No acknowledged write is missing: there was no majority without {named_nodes(current)}."
+            " (This assumes that no directory is an old copy.)"
         )
     return lines
 

@@ -14,11 +14,13 @@ from journal.paxos.messages import Reached
 from journal.program.logs import get_logger
 from journal.repair.old_copies import StoragePositions
 from journal.snapshots.file import reading
+from journal.storage import Write
 from journal.storage.identity import identity_write, read_identity
 from journal.storage.leveldb import LevelDBStorage
+from journal.storage.peers import disowned_write, disputes_write
 from journal.storage.records import CURRENT, family_end
-from journal.types import NodeId
-from synod.cli.survivors import what_may_be_missing
+from journal.types import NodeId, Slot
+from synod.cli.survivors import salvage_json, what_may_be_missing
 from tests.support.journal.stopped_node import made, save
 
 
@@ -76,6 +78,38 @@ def test_outdated_copy_of_a_data_directory_does_not_count_towards_a_surviving_ma
     salvage = save(tmp_path / "two", one, three)
     assert salvage.others == (1, 2)
     assert "nodes 1 and 2 could have committed more without node 3" in "\n".join(what_may_be_missing(salvage))
+
+
+def with_record(folder: Path, write: Write) -> Path:
+    storage = LevelDBStorage(folder, create=False)
+    storage.write_now([write], sync=True)
+    storage.close()
+    return folder
+
+
+def test_disowned_directory_does_not_count_towards_a_surviving_majority(tmp_path: Path) -> None:
+    one, two, three = (made(tmp_path / f"{node}", node, folded=5) for node in (1, 2, 3))
+    with_record(two, disowned_write("an old copy"))
+    for name, folders in (("both", (two, three)), ("alone", (two,))):
+        report = salvage_json(save(tmp_path / name, *folders))
+        assert report["may_be_missing"] and report["disowned"] == [2]
+        assert "since the split are left out" in report["text"] and "All earlier" not in report["text"]
+    assert not salvage_json(save(tmp_path / "all", one, two, three))["may_be_missing"]
+
+
+@pytest.mark.parametrize(
+    "record", [disputes_write({NodeId(1): Slot(4)}, Slot(0)), disputes_write({}, Slot(4))]
+)
+def test_directory_that_has_met_another_history_promises_no_completeness(
+    tmp_path: Path, record: Write
+) -> None:
+    two, three = (made(tmp_path / f"{node}", node, folded=5) for node in (2, 3))
+    with_record(three, record)
+    for name, folders in (("both", (two, three)), ("alone", (three,))):
+        report = salvage_json(save(tmp_path / name, *folders))
+        assert report["may_be_missing"] and report["diverged"] == [3]
+        assert "since the split are left out" in report["text"]
+        assert "All earlier" not in report["text"] and "No acknowledged" not in report["text"]
 
 
 def test_offline_snapshot_rebuilds_a_corrupt_key_space_from_the_log(tmp_path: Path) -> None:
