@@ -40,12 +40,19 @@ class OfferInvalid(InvalidRequest):
 
 
 class PermissionDenied(JournalError):
-    """The caller is not authorized. The message names the identity, the operation and a sufficient role."""
+    """The caller is not authorized. The message names the identity, the operation and a sufficient role.
+
+    Also raised if its certificate was revoked, or names another cluster, as after a restore under a new id.
+    It then needs a new identity.
+    """
 
 
 class QuotaExceeded(PermissionDenied):
     """An application's request would exceed its quota, or take what is reserved for the cluster. It had no
-    effect. ``limit`` is the name, such as ``quota_tails``; the message says how to raise it."""
+    effect. ``limit`` is the name, such as ``quota_tails``; the message says how to raise it.
+
+    A write or a lease that exceeds a quota raises ``OfferRejected`` instead, with the reason ``LIMIT``.
+    """
 
     def __init__(self, limit: str, why: str) -> None:
         super().__init__(why)

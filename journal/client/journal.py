@@ -625,12 +625,14 @@ class connect(AbstractAsyncContextManager[Journal]):
     One running node is enough, but list all, so that any may be down. New members are discovered from these.
 
     ``cluster``: the cluster's id, or a saved ``Journal.history``. None: that of the first node reached. If a
-    node of another cluster is found, at any time, calls raise ``WrongCluster``.
+    node of another cluster is found, at any time, calls raise ``WrongCluster``, unless it refuses the
+    client's certificate first.
     ``identity``: the client certificate directory, or its ``journal.security.credentials``; None:
     SYNOD_IDENTITY. ``tls``: "require", "allow" (plaintext with nodes that have no TLS), "local" (the same, on
     this machine only) or "off"; None: SYNOD_TLS, else "require" if there is an identity. Without an identity,
-    connections are plaintext. If either side rejects the other's certificate, calls raise
-    ``journal.connection.NotTrusted``.
+    connections are plaintext. If either side does not trust the other's certificate, calls raise
+    ``journal.connection.NotTrusted``. They raise ``PermissionDenied`` if the client's was revoked, or names
+    another cluster of the same CA, as after a restore under a new id.
     ``connector``: a custom transport; None: the default one, configured by ``identity``, ``tls`` and
     SYNOD_TRANSPORT ("builtin" or "grpcio").
     ``rng``: the source of the client id, lease ids and jitter. Two clients must not use generators with

@@ -31,8 +31,8 @@ SHOWN_BY_DEFAULT = r": (?:bool(?= = (?:True|False))|int(?= = \d)|float(?= = \d+\
 INTRODUCTION = f"""# Python client
 
 `make reference` writes this page from the docstrings of `journal.client`, `journal.aio`, `journal.sync` and
-`journal.recipes`. Start with [Write a client](../tutorials/write-a-client.md). Import the errors from
-`journal.errors`, except `Offer…` and `LeaseLost` (`journal.client`) and `NotInTime` (`journal.recipes`).
+`journal.recipes`. Start with [Write a client](../tutorials/write-a-client.md). [Errors](#errors) says where
+to import each error from; `NotInTime` is in `journal.recipes`.
 
 Signatures leave out these types: {", ".join(f"`{parameter}`" for parameter in USUAL)}.
 They also leave out a type that the default shows, and `bytes` for {", ".join(f"`{name}`" for name in BYTES)}.
@@ -44,6 +44,7 @@ class Part(NamedTuple):
 
     title: str
     shown: tuple[tuple[str, tuple[str, ...]], ...]
+    introduction: str = ""
 
 
 PARTS = (
@@ -100,10 +101,14 @@ PARTS = (
                 "journal/errors.py",
                 (
                     *("JournalError", "Unavailable", "Overloaded", "OfferInvalid", "InvalidRequest"),
-                    *("RevisionCompacted", "RevisionInFuture", "WrongCluster", "LeasesPaused"),
+                    *("RevisionCompacted", "RevisionInFuture", "WrongCluster"),
+                    *("PermissionDenied", "QuotaExceeded", "LeasesPaused"),
                 ),
             ),
+            ("journal/connection.py", ("NotTrusted",)),
         ),
+        "Import the first five classes from `journal.client`, `NotTrusted` from `journal.connection`, and the"
+        " others from `journal.errors`.",
     ),
     Part("Settings", (("journal/client/config.py", ("ClientConfig",)),)),
 )
@@ -124,6 +129,8 @@ def page() -> str:
     lines = [INTRODUCTION]
     for part in PARTS:
         lines.append(f"## {part.title}\n")
+        if part.introduction:
+            lines.append(f"{part.introduction}\n")
         for path, names in part.shown:
             module = ast.parse((ROOT / path).read_text(encoding="utf-8"))
             defined = {node.name: node for node in module.body if isinstance(node, ast.ClassDef | Function)}
@@ -137,7 +144,9 @@ def page() -> str:
 
 def _class(node: ast.ClassDef) -> Iterator[str]:
     bases = [
-        base for base in map(ast.unparse, node.bases) if base.endswith(("Error", "Exception", "Request"))
+        base
+        for base in map(ast.unparse, node.bases)
+        if base.endswith(("Error", "Exception", "Request", "Denied", "Cluster"))
     ]
     yield f"### `{node.name}{f'({bases[0]})' if bases else ''}`\n"
     if node.name.islower():  # it is called as a function is

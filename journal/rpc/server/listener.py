@@ -71,7 +71,11 @@ class Listener:
         """Return the reason to reject all of a caller's requests, or an empty string to admit it."""
         identity, cluster = caller.identity, self._access.credentials.identity.cluster
         if identity is not None and identity.cluster != cluster:
-            return f"{identity.short} belongs to cluster {identity.cluster}, but this node to {cluster}"
+            return (
+                f"{identity.short} belongs to cluster {identity.cluster}, but this node to {cluster}:"
+                " check the endpoints. After a restore, get a new identity with `synod token create` and"
+                " `synod join`, and restart with it"
+            )
         if identity is not None and self._is_revoked(caller):
             return f"the certificate of {identity.short} was revoked"
         if caller.is_tls or self._access.allows_plaintext_with(host_of(caller.address)):

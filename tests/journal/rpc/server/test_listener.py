@@ -137,6 +137,7 @@ def test_certificate_of_another_ca_or_cluster_is_refused(tmp_path, node, agent, 
             error = await refused(of_another, methods.GET, pb.GetRequest())
             assert error.code() is grpc.StatusCode.PERMISSION_DENIED
             assert "agent/a1 belongs to cluster other" in error.details()
+            assert "`synod token create` and `synod join`" in error.details()
             for each in (made_by_another, of_another):
                 await bridge.host().run(each.close)
 
