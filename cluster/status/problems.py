@@ -76,7 +76,7 @@ class ProblemType(Declaration, Enum):
     NODE_DISPUTED = Declaration(
         "node/NODE/disputed",
         Source.NODES,
-        advice="Start the voters that are down: a majority settles it. If there is a leader, replace the node"
+        advice="If a voter is down, start it: a majority settles this. If there is a leader, replace the node"
         " that differs. If all run and none leads, stop them and keep every directory. Save the history that"
         " you choose, with `synod snapshot save FILE --from-folder DIR`, and restore that file like any"
         " backup (docs/guides/troubleshooting.md#diverged-nodes)",

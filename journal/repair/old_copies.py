@@ -119,11 +119,11 @@ class StoragePositions:
 
     def describe(self, lacking: Reached, by: NodeId) -> str:
         """Return the operator's error message: node ``by`` has recorded an fsync that this storage lacks."""
-        node, synced = self._node, self._storage.synced
+        node = self._node
         return (
-            f"node {node} {OLD_COPY}: node {by} has seen it further ahead (at batch {lacking.batches}, but"
-            f" it is at {synced}). It has lost its later promises, and must never vote as node {node} again:"
-            f" let it rejoin under a new number, with `synod member replace {node} NEW=HOST:PORT` or"
+            f"node {node} {OLD_COPY}: node {by} has seen it further ahead (at a batch {lacking.batches}"
+            f" that this copy lacks). It has lost its later promises, and must never vote as node {node}"
+            f" again: let it rejoin under a new number, with `synod member replace {node} NEW=HOST:PORT` or"
             " --rejoin. If there is no leader, leave its directory as it is, and run `synod quorum`"
         )
 

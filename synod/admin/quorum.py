@@ -131,6 +131,12 @@ class _Case:
             n for n in self.voters if n in self.said and f"node {n} {OLD_COPY}" in self.said[n].health
         ]
         """The voters whose data is an old copy: they keep still."""
+        self.disowned = {
+            node
+            for node, status in self.said.items()
+            if node in self.put_back or any(alarm.name in ("disowned", "diverged") for alarm in status.alarms)
+        }
+        """The nodes that no longer participate. They refuse their peers, whatever the network does."""
         self.differing = [
             node
             for node, status in sorted(self.said.items())
@@ -288,7 +294,7 @@ class _Case:
                 yield f"node {node} does not respond to this command, but it reaches {named_nodes(by)}"
         for a, b in combinations(self.nodes, 2):
             there, back = self.matrix[a, b], self.matrix[b, a]
-            if {there.ok, back.ok} == {True, False}:
+            if {there.ok, back.ok} == {True, False} and self.disowned.isdisjoint((a, b)):
                 of, to = (a, b) if there.ok else (b, a)
                 yield f"the link is down one way: node {of} reaches node {to}, but not the reverse"
             if a in self.put_back or b in self.put_back:

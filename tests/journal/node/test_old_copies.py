@@ -83,7 +83,7 @@ def test_restored_copy_is_detected_by_an_fsync_reported_after_the_copy_was_taken
     folder.write(100)  # it now has more batches, but in another run
     assert folder.positions.rollback_evidence([reported]) == reported
     text = folder.positions.describe(reported, TWO)
-    assert "node 2 has seen it further ahead (at batch 5, but it is at 105)" in text
+    assert "node 2 has seen it further ahead (at a batch 5 that this copy lacks)" in text
     assert "synod member replace 1 NEW=HOST:PORT" in text
 
 

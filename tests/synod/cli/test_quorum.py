@@ -248,6 +248,12 @@ CASES: list[tuple[World, int | None, str, list[str]]] = [
 ]
 
 
+def test_the_network_is_not_blamed_for_a_disowned_node() -> None:
+    world = put_back(2)
+    world.cut = {(2, 1)}
+    assert not [detail for detail in world.diagnosis().details if "link is down" in detail]
+
+
 def test_one_node_that_was_put_back_is_told_from_a_whole_cluster() -> None:
     one = put_back(1)
     one.leader = {2: 2, 3: 2}
