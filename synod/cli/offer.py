@@ -131,7 +131,11 @@ def failed(verdict: Verdict | JournalError) -> CommandFailed:
     """Return the fault that stands for a verdict which is not a revision."""
     if isinstance(verdict, Rejected):
         advice = "Read the current values and retry."
-        if verdict.reason is Reason.LIMIT:
+        if verdict.reason is Reason.LEASE:
+            advice = "`synod lease list` lists the leases."
+        elif verdict.reason is Reason.LIMIT and verdict.field.startswith(("quota_", "reserved_")):
+            advice = "`synod quota list --apps` shows an operator what each application uses."
+        elif verdict.reason is Reason.LIMIT:
             advice = _LIMIT_ADVICE.get(
                 verdict.field, "Do less at once: docs/reference/options.md has the limits."
             )

@@ -252,6 +252,8 @@ def test_help_and_version_are_commands_too(capsys: pytest.CaptureFixture[str]) -
 
 def test_a_write_that_cannot_succeed_says_what_else_to_do():
     assert "Do less at once" in failed(Rejected(Reason.LIMIT, "mutations")).hint
+    assert "synod quota list --apps" in failed(Rejected(Reason.LIMIT, "offer", field="quota_bytes")).hint
+    assert "synod lease list" in failed(Rejected(Reason.LEASE, "mutations[0]", actual=12345)).hint
     too_many = Rejected(Reason.LIMIT, "mutations[0]", field="FOLD_DELETE_RANGE_KEYS_MAX")
     assert "at most 10,000 keys" in failed(too_many).hint
     too_long = Rejected(Reason.LIMIT, "mutations[0]", field="FOLD_SCAN_RECORDS_MAX")
