@@ -51,13 +51,14 @@ class Usage(NamedTuple):
     """True while the node is still counting the stored bytes, so that ``bytes`` is too low."""
 
     def warning(self) -> str:
-        """Return a text about the first quota that is nearly used up; empty if none is."""
+        """Return a text about the quotas that are nearly used up; empty if none is."""
+        texts = []
         for resource in _UNITS:
             used, limit = getattr(self, resource), getattr(self.quota, resource)
             if limit is not None and used and used >= NEARLY_FULL * limit:
                 amounts = f"{used:,} of its {limit:,} {_UNITS[resource]}"
-                return f"{self.who} uses {amounts}: {_remedy(self.who, resource)}"
-        return ""
+                texts.append(f"{self.who} uses {amounts}: {_remedy(self.who, resource)}")
+        return "; ".join(texts)
 
 
 def exceeded_text(who: str, quota: Quota, resource: str) -> str:
@@ -90,6 +91,14 @@ def chosen_amounts(record: bytes | None) -> dict[str, int | None]:
         for name, amount in (fields.items() if type(fields) is dict else ())
         if name in Quota._fields and (amount is None or (type(amount) is int and 0 <= amount <= AMOUNT_MAX))
     }
+
+
+def is_valid_quota(record: bytes) -> bool:
+    """Return whether all of a quota's record has an effect."""
+    try:
+        return bool(json.loads(record) == chosen_amounts(record))
+    except ValueError, RecursionError:
+        return False
 
 
 @lru_cache(maxsize=1_024)

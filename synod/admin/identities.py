@@ -109,6 +109,10 @@ async def keep_tokens(journal: Journal, kept: Mapping[str, Token], label: str) -
     await journal.offer(Offer((*made, *gone[:TOKENS_FORGOTTEN_MAX]), label=label))
 
 
+class NothingRevoked(IdentityNotFound):
+    """The identity whose certificates were to be revoked is unknown."""
+
+
 async def revoke(journal: Journal, name: str, *, is_unlisted: bool = False, force: bool = False) -> Revoked:
     """Have all present certificates of an identity refused, and cancel the unused join tokens that name it.
     The record also makes the leader end its leases.
@@ -122,7 +126,10 @@ async def revoke(journal: Journal, name: str, *, is_unlisted: bool = False, forc
     names = {*known, *tokens.values(), *(f"{Role.NODE}/{member.node}" for member in await journal.members())}
     if journal.credentials is not None:
         names.add(journal.credentials.identity.short)
-    who = _resolve(name, sorted(names), is_unlisted)
+    try:
+        who = _resolve(name, sorted(names), is_unlisted)
+    except IdentityNotFound as error:
+        raise NothingRevoked(str(error)) from None
     if who.startswith(f"{Role.NODE}/") and not force:
         _check_majority(await journal.status(), who, await revoked_names(journal))
     cancelled = [Delete(key) for key, named in tokens.items() if named == who]

@@ -8,15 +8,16 @@ import trio
 
 from journal.client import Journal
 from journal.errors import JournalError, Unavailable, WrongCluster
-from journal.offers import LeaseRevoke, Offer, Put
+from journal.offers import LeaseRevoke, Offer, Put, prefix_range
 from journal.once import cluster_metadata
 from journal.rpc import methods
 from journal.rpc.client.blocking import ask
 from journal.rpc.pb import admin_pb2
 from journal.security.access import Access
 from journal.security.identity import first_owned_lease
-from journal.security.quotas import Quota, Usage, chosen_amounts, pack_quota, quota_key
+from journal.security.quotas import QUOTAS, Quota, Usage, chosen_amounts, pack_quota, quota_key
 from journal.status import NodeStatus
+from journal.util.text import printable
 from synod.admin.identities import identities, leases_of
 
 ALL_LEASES = range(2**64)
@@ -84,6 +85,15 @@ def _usage_of(row: admin_pb2.ApplicationUsage) -> Usage:
         row.tails_max if row.HasField("tails_max") else None,
     )
     return Usage(row.who, quota, row.bytes, row.leases, row.leased_keys, row.tails, row.is_counting)
+
+
+async def stored_quotas(journal: Journal) -> dict[str, bytes]:
+    """Return the records of the quotas that were set, by role and name."""
+    stored = await journal.scan(*prefix_range(quota_key("app/")))
+    return {
+        printable(key.removeprefix(QUOTAS).decode(errors="replace")): record.value
+        for key, record in stored.items
+    }
 
 
 async def set_quota(journal: Journal, who: str, amounts: Mapping[str, int | None]) -> Quota:

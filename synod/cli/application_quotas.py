@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from cluster.syntax.sizes import size
 from journal.client import Journal
 from journal.security.identity import Role, identity
-from journal.security.quotas import Quota, Usage, quota_key
+from journal.security.quotas import Quota, Usage, is_valid_quota, quota_key, read_quota
 from synod.admin import quotas
 from synod.admin.identities import identities
 from synod.cli.client import AnyTarget
@@ -52,9 +52,23 @@ def remove_quota(target: AnyTarget, who: str) -> None:
 
 def list_usage(target: AnyTarget) -> None:
     direct = _of_operator(target)
-    usages = with_journal(
-        direct, lambda journal: quotas.usages(quotas.Nodes(journal, direct.access(), direct.timeout_s))
-    )
+
+    async def run(journal: Journal) -> tuple[list[Usage], dict[str, bytes]]:
+        nodes = quotas.Nodes(journal, direct.access(), direct.timeout_s)
+        return await quotas.usages(nodes), await quotas.stored_quotas(journal)
+
+    usages, stored = with_journal(direct, run)
+    seen = {usage.who for usage in usages}
+    for who, record in stored.items():
+        if not is_valid_quota(record):
+            warn(
+                f"the quota of {who} is malformed, so defaults apply to what cannot be read;"
+                f" `synod quota set {who}` or `synod quota rm {who}` repairs it"
+            )
+        if who not in seen:
+            warn(f"the cluster has not seen {who} yet; `synod quota rm {who}` removes its quota")
+            usages.append(Usage(who, read_quota(record), 0, 0, 0, 0))
+    usages.sort(key=lambda usage: usage.who)
     document = {"applications": [_as_json(usage) for usage in usages]}
     emit_table(target.as_json, document, COLUMNS, map(_cells, usages), right=COLUMNS[1:])
 

@@ -110,7 +110,12 @@ def _amounts_option(*names: str, help: str) -> Decorator:
     type=InBytes(0),
     help="Disk space for its jobs' files and outputs on each machine.  [default: 10G of files]",
 )
-@option("--bytes", type=_SizeLimit(0), metavar="SIZE", help="An app's keys and values.  [default: 2G]")
+@option(
+    "--bytes",
+    type=_SizeLimit(0),
+    metavar="SIZE",
+    help="An app's keys and values, in MiB or with a unit.  [default: 2G]",
+)
 @option("--leases", type=_Limit(0), metavar="N", help="An app's leases.  [default: 10000]")
 @option(
     "--tails",

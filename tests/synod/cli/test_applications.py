@@ -332,6 +332,7 @@ def test_one_quota_holds_in_both_apis_until_the_operator_raises_it(site, synod):
     operator = site.journal(site.operator)
     warning = until(lambda: dict(operator.status().quota_warnings).get("small"))
     assert "app/small uses 1,000,076 of its 1,048,576 stored bytes" in warning
+    assert "app/small uses 1 of its 1 leases" in warning
     assert not journal.status().quota_warnings
     assert synod("quota", "set", "app/small", "--tails=0", "--bytes=none", *target).code == 0
     with (
@@ -358,6 +359,26 @@ def test_one_quota_holds_in_both_apis_until_the_operator_raises_it(site, synod):
 def test_a_bad_quota_is_not_set(site, synod, words, why):
     done = synod("quota", "set", *words, *site.machines.target)
     assert done.code == 64 and why in done.err, done
+
+
+def test_the_list_shows_a_quota_that_is_unused_or_malformed(site, synod):
+    target = site.machines.target
+    assert synod("quota", "set", "app/shpo", "--bytes=10", *target).code == 0
+    listed = synod("quota", "list", "--apps", *target)
+    assert "0 B of 10.0 MiB" in listed.out and "has not seen app/shpo" in listed.err
+    assert "malformed" not in listed.err
+    for junk in (b"junk", b'{"bytes": "1G"}'):
+        site.journal(site.operator).put(b"identity/quota/app/shpo", junk)
+        assert "the quota of app/shpo is malformed" in synod("quota", "list", "--apps", *target).err
+    assert synod("quota", "rm", "app/shpo", *target).code == 0
+
+
+def test_only_a_revocation_of_an_unknown_identity_suggests_unlisted(site, synod):
+    for verb in ("list", "revoke"):
+        done = synod("lease", verb, "--owner=app/nobody", *site.machines.target)
+        assert done.code == 64 and "synod ca list" in done.err and "--unlisted" not in done.err
+    done = synod("revoke", "app/nobody", *site.machines.target)
+    assert done.code == 64 and "--unlisted" in done.err
 
 
 def test_the_operator_lists_and_ends_leases_and_so_does_a_revocation(site, synod):
