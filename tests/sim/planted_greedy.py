@@ -35,7 +35,8 @@ def validates_batches_in_the_order_of_arrival(patch: pytest.MonkeyPatch) -> None
 
 @greedy_mutant("trims")
 def every_client_id_gets_a_share(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(arrivals, "party_of", lambda client, _caller: client)
+    for module in ("intake.arrivals", "node.node", "node.requests.forwarding"):
+        patch.setattr(f"journal.{module}.party_of", lambda client, _caller: client)
 
 
 @greedy_mutant("trims")
