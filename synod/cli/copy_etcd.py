@@ -75,7 +75,6 @@ def copy_etcd(
     ):
         source, destination = (synod, etcd) if back else (etcd, synod)
         try:
-            _check_version(etcd)
             copied = _copy(target, source, destination, key_bytes(prefix), replace=replace)
         except EtcdFailed as error:
             if error.is_temporary:
@@ -118,6 +117,7 @@ def _copy(
     clusters = {side.name: etcd_copy.header_of(side, prefix).cluster_id for side in (destination, source)}
     if len(set(clusters.values())) == 1:
         raise misuse("URLS are addresses of this Synod cluster, not of etcd")
+    _check_version(source if source.name == "etcd" else destination)
     journal = once(target)
     marks = source_mark, mark, leases_mark, unfinished_mark = [
         b"%b%016x/%b/%b" % (MARKS, clusters["etcd"], side.encode(), prefix)

@@ -82,8 +82,11 @@ def back_up(folder: MachineFolder) -> Path:
 
 
 def new_file(place: Path, machine: Machine, now: float) -> Path:
-    """Return the name for a backup: that of this second, or of the next one that has none."""
-    while exists(file := place / _name(machine, now)):
+    """Return the name for a backup: that of this second, or of the next one after all earlier backups'.
+    Pruning goes by the names, so it would take a new backup with a lower one for the oldest."""
+    future = _name(machine, now + FUTURE_MIN_S)
+    newest = max((file.name for file in place.glob(_pattern(machine)) if file.name <= future), default="")
+    while exists(file := place / _name(machine, now)) or file.name <= newest:
         now += 1
     return file
 

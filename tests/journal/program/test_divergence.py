@@ -14,7 +14,7 @@ from journal.client import ClientConfig
 from journal.connection import LOCAL
 from journal.errors import Unavailable
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.records import STATE
+from journal.storage.records import OUTCOME, STATE, number_key, verify_checksum, with_checksum
 from journal.storage.state import read_state
 from journal.sync import connect
 from synod.local.state import free_ports
@@ -97,7 +97,10 @@ def test_outvoted_node_rejoins_and_keeps_its_directory(
     storage = LevelDBStorage(folder, create=False)
     state = read_state(storage)
     assert state is not None
-    storage.write_now([(STATE, state._replace(chain=bytes(32)).with_checksum())], sync=True)
+    key, chain = number_key(OUTCOME, state.applied), bytes(32)  # a wrong fold stores its chain in both
+    outcome = chain + verify_checksum(key, storage.get(key) or b"")[len(chain) :]
+    forged = [(STATE, state._replace(chain=chain).with_checksum()), (key, with_checksum(key, outcome))]
+    storage.write_now(forged, sync=True)
     storage.close()
     c.cluster.start_node(wrong)
     until(lambda: voters(c) == {1, 2, 3, 4} - {wrong}, "it votes again")

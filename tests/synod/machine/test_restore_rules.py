@@ -258,6 +258,12 @@ def test_backups_take_turns_and_two_in_one_second_both_get_a_name(
     assert backups.back_up(server) > first
 
 
+def test_new_backup_is_named_after_one_that_took_a_later_second(server, tmp_path):
+    machine = server.read()
+    (earlier := backups.new_file(tmp_path, machine, 1_800_000_002.0)).touch()
+    assert backups.new_file(tmp_path, machine, 1_800_000_000.0) > earlier
+
+
 def test_old_backups_go_although_the_keys_cannot_be_copied(server, monkeypatch, tmp_path):
     def save_and_fail(*_):
         backups.new_file(tmp_path, machine, 1_800_000_000.0).touch()
