@@ -51,7 +51,7 @@ NAME = "applications"
 WITHIN_QUOTA = "an application stays within its quota"
 RESERVE = "applications leave leases to the cluster"
 COUNTED = "a node counts what an application uses"
-QUOTAS = {"shop": Quota(2_400, 2, None), "bank": Quota(None, None, None), "gone": Quota(None, 2, None)}
+QUOTAS = {"shop": Quota(2_400, 2, None), "cafe": Quota(None, None, None), "gone": Quota(None, 2, None)}
 LEASES_MAX = 5
 """What all of them together may take."""
 HOT_KEYS, HOT_BYTES_MAX = 2, 60
