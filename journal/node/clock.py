@@ -7,6 +7,7 @@ never by its own clock alone, so a minority of wrong clocks changes none of them
 from collections.abc import Collection, Mapping
 from math import inf
 
+from journal.clock_log import log_change
 from journal.model.clocks import Bounds, agree, majority_bounds, skew_text
 from journal.node.config import Environment
 from journal.status import LinkStatus
@@ -56,7 +57,7 @@ class JournalClock:
             self._adopt(bounds, now)
         elif not self._is_certain:
             self._bases = Bounds(own - now, own - now)
-        self._log_change()
+        self._logged = log_change(self._log, self._logged, self.problem())
         return bounds
 
     def _adopt(self, bounds: Bounds, now: float) -> None:
@@ -82,12 +83,3 @@ class JournalClock:
             skew = f"this machine's clock is {skew_text(own - latest)} the journal's"
             return f"{skew}; using the journal's time until it is corrected"
         return ""
-
-    def _log_change(self) -> None:
-        problem = self.problem()
-        if problem.partition(";")[2] != self._logged.partition(";")[2]:  # not for each second of drift
-            if problem:
-                self._log.warning("clock.skewed", reason=problem)
-            else:
-                self._log.info("clock.agrees")
-        self._logged = problem

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from journal.clock_log import log_change
 from journal.errors import JournalError
 from journal.model.clocks import agree, choose, majority_time, skew_text
 from journal.model.heartbeats import TTL_S, UNSAFE_TTL_S, Heartbeat
@@ -109,7 +110,7 @@ class Clock:
                 journal,
                 heartbeat._replace(problem=problem, is_listed=is_listed, errors=failing, unsafe=settings),
             )
-            self._log_change()
+            self._logged = log_change(self._log, self._logged, self.problem())
             interval_s = INTERVAL_S if heartbeat.is_listed else unlisted_interval_s(journal, is_listed)
             due = trio.current_time() + (min(interval_s, UNSAFE_TTL_S / 2) if settings else interval_s)
             while True:  # nothing signals a jump of the clock
@@ -162,15 +163,6 @@ class Clock:
         self.compared.set()
         if is_certain:
             self.certain.set()
-
-    def _log_change(self) -> None:
-        problem = self.problem()
-        if problem.partition(";")[2] != self._logged.partition(";")[2]:  # not for each second of drift
-            if problem:
-                self._log.warning("clock.skewed", reason=problem)
-            else:
-                self._log.info("clock.agrees")
-        self._logged = problem
 
 
 def _of_voters(offsets: dict[int, float | None], voters: set[int]) -> list[float]:
