@@ -40,7 +40,7 @@ from journal.errors import JournalError, Overloaded
 from journal.intake.aside import SetAside
 from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.costs import Estimator, Puts
-from journal.intake.entry_check import Decoded
+from journal.intake.entry_check import WIDE_WORK, Decoded
 from journal.intake.fair_queue import FairQueue, backlog_share, is_disk_bound_commit
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
 from journal.intake.parties import LEADER, Holdings, Party
@@ -652,7 +652,9 @@ class Admission:
         proposal = self._inflight.get(slot)
         if proposal is None or proposal.value is not value:
             return None
-        return proposal.batches, proposal.is_cost_unknown
+        return proposal.batches, proposal.is_cost_unknown or (
+            proposal.work > WIDE_WORK and proposal.offers == 1
+        )
 
     def folded(self, folded: Folded, value: bytes, now: float, sync_s: float) -> None:
         """Reply with the verdicts of ``folded.slot``, and requeue the offers that waited for that slot."""

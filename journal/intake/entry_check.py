@@ -24,15 +24,19 @@ from journal.entries import (
 from journal.errors import OfferInvalid, ProtocolViolation
 from journal.intake.gate import check_batch
 from journal.limits import Limits
+from journal.offer_parts import OFFERS
 from journal.paxos.membership import Membership
 from journal.paxos.messages import AcceptedValue
-from journal.space.work import UNKNOWN
+from journal.space.work import OFFER, OPERATION, UNKNOWN
 
 DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Cache limit: the total packed size of the entries whose decoded form is kept until they are folded."""
 
 AT_ONCE_WORK_MAX: Final = 8_192
 """An entry that costs more is folded in steps. A rewritten offer can (``rewrites``)."""
+WIDE_WORK: Final = OFFER + 16 * OPERATION
+"""So is an entry whose only offer costs more. It names many keys, and if their values are large, the leader
+has given it an entry of its own."""
 
 UNLIMITED: Final = Limits(**{field.name: 2**62 for field in fields(Limits)})
 
@@ -78,7 +82,8 @@ class EntryValidator:
         batches, work = check_entry(entry)
         if batches is not None:
             self.work += work % UNKNOWN
-            self._decoded[entry] = batches, work > AT_ONCE_WORK_MAX
+            is_wide = work > WIDE_WORK and len(batches) == 1 == len(batches[0][OFFERS])
+            self._decoded[entry] = batches, is_wide or work > AT_ONCE_WORK_MAX
             self._bytes += len(entry)
             while self._bytes > DECODED_BYTES_MAX:
                 dropped, _batches = self._decoded.popitem(last=False)

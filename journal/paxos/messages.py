@@ -374,6 +374,8 @@ def message_bytes(message: Message) -> int:
     """Return the approximate size of ``message`` in a send or write queue."""
     if isinstance(message, Accept):
         return 96 + len(message.value)
+    if isinstance(message, Accepted):
+        return 96
     if isinstance(message, Promise):
         return 144 + sum(64 + len(item.value) for item in message.accepted) + 48 * len(message.lost)
     if isinstance(message, (Learned, Shown)):

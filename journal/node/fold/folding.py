@@ -7,7 +7,7 @@ loop iterations. Meanwhile clients see the previous slot's state, and the node k
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from journal.entries import KIND_COMPACTION, KIND_OFFERS, UNREADABLE, kind_of, unpack_offers
 from journal.errors import EntryUnreadable
@@ -18,7 +18,7 @@ from journal.node.disk.writer import RECORD_BYTES, Writer
 from journal.node.fold.backlog import Backlog
 from journal.node.fold.tails import TailHub
 from journal.node.requests.commands import CommandQueue
-from journal.offer_parts import EXPECT, KIND, LEASE_ID, MUTATIONS, OFFERS, READS
+from journal.offer_parts import KIND, LEASE_ID, MUTATIONS, OFFERS
 from journal.offers import LEASE_REVOKE
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
@@ -32,8 +32,6 @@ STEPS_DIVISOR: Final = 4
 every time, and other work must still make progress between iterations, even on a busy machine."""
 LONG_S: Final = 0.1
 """Once one slot has been folding this long, keep-alives do not wait for it, and reads do not time out."""
-WIDE_KEYS: Final = 16
-"""An offer that names more keys is folded in steps, because their values may be large."""
 
 
 class Folding:
@@ -133,7 +131,7 @@ class Folding:
                         entry.value
                     )
                     batches, is_cost_unknown = decoded or (None, kind_of(entry.value) == KIND_OFFERS)
-                    if is_cost_unknown or (batches and _is_one_wide_offer(batches)):
+                    if is_cost_unknown:
                         self._steps = self._space.fold_in_steps(entry.slot, entry.value, batches)
                     else:
                         folded = self._space.fold(entry.slot, entry.value, batches)
@@ -180,15 +178,6 @@ class Folding:
                 if accepted != count:
                     counters.verdicts(folded.verdicts)
         return offers
-
-
-def _is_one_wide_offer(batches: Sequence[Any]) -> bool:
-    """Return whether an entry's only offer names many keys. If their values are large, the leader has given
-    the offer an entry of its own."""
-    if len(batches) > 1 or len(batches[0][OFFERS]) != 1:
-        return False
-    [offer] = batches[0][OFFERS]
-    return len(offer[READS]) + len(offer[EXPECT]) + len(offer[MUTATIONS]) > WIDE_KEYS
 
 
 def _revoked_by(entry: bytes) -> set[int] | None:

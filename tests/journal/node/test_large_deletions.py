@@ -182,3 +182,20 @@ async def test_rebuild_writes_computed_values_in_small_batches(autojump_clock, n
     await mark(disk)
     await rebuild(disk, Limits())
     assert disk.largest < 8 * SIZE
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+async def test_one_offer_overwrites_many_large_values_in_small_batches(autojump_clock, nursery, is_leader):
+    cluster = Cluster(nursery, 3, Limits(late_bytes=1, log_reach_bytes=1))
+    cluster.storages = {number: Disk() for number in cluster.storages}
+    await cluster.start()
+    leader = await cluster.leader()
+    for key in KEYS:
+        await submit(leader, Offer((Put(key, value(key)),)))
+    await trio.sleep(2)
+    number = next(number for number, node in cluster.nodes.items() if (node is leader) == is_leader)
+    disk = cluster.storages[number]
+    disk.largest = 0
+    await submit(leader, Offer(tuple(Put(key, b"") for key in KEYS)))
+    await cluster.until(lambda: disk.old_versions() == COUNT)
+    assert disk.largest < 8 * SIZE
