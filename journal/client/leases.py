@@ -206,8 +206,9 @@ class Lease:
 def checked_ttl_ms(ttl_s: float) -> int:
     """Return a lease's TTL in milliseconds. Raises ``InvalidRequest``."""
     if not (math.isfinite(ttl_s) and LEASE_TTL_MS_MIN <= round(ttl_s * 1000) <= LEASE_TTL_MS_MAX):
+        bounds = f"{LEASE_TTL_MS_MIN / 1000:g} to {LEASE_TTL_MS_MAX / 1000:g}"
         raise InvalidRequest(
-            "ttl_s", f"{ttl_s:g} is not within {LEASE_TTL_MS_MIN / 1000:g} to {LEASE_TTL_MS_MAX / 1000:g}"
+            "ttl_s", f"{ttl_s:g} is not within {bounds} (LEASE_TTL_MS_MIN, LEASE_TTL_MS_MAX)"
         )
     return round(ttl_s * 1000)
 

@@ -302,9 +302,7 @@ def _check_mutation(where: str, mutation: Any, limits: Limits) -> int:
         if kind == LEASE_GRANT and not (
             type(mutation[GRANT_TTL_MS]) is int and mutation[GRANT_TTL_MS] == MORE_KEYS
         ):
-            _check_number(
-                f"{where}.ttl_ms", mutation[GRANT_TTL_MS], low=LEASE_TTL_MS_MIN, high=LEASE_TTL_MS_MAX
-            )
+            _check_ttl(f"{where}.ttl_ms", mutation[GRANT_TTL_MS])
         return 1
     _check_key(f"{where}.key", mutation[KEY])
     if kind == PUT:
@@ -367,6 +365,15 @@ def _check_number(where: str, number: Any, *, low: int = 0, high: int = INT64_MA
         raise OfferInvalid(where, f"must be an int, not {type(number).__name__}")
     if not low <= number <= high:
         raise OfferInvalid(where, f"{number} is not within {low} to {high}")
+
+
+def _check_ttl(where: str, ttl_ms: Any) -> None:
+    if type(ttl_ms) is not int:
+        raise OfferInvalid(where, f"must be an int, not {type(ttl_ms).__name__}")
+    if ttl_ms < LEASE_TTL_MS_MIN:
+        raise OfferInvalid(where, f"{ttl_ms} is under LEASE_TTL_MS_MIN={LEASE_TTL_MS_MIN}")
+    if ttl_ms > LEASE_TTL_MS_MAX:
+        raise OfferInvalid(where, f"{ttl_ms} is over LEASE_TTL_MS_MAX={LEASE_TTL_MS_MAX}")
 
 
 def _check_text(where: str, text: Any, limit: str, bytes_max: int) -> None:

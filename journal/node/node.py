@@ -30,9 +30,11 @@ from journal.errors import (
 from journal.intake.admission import Reply
 from journal.intake.arrivals import Arrivals, Authorizer
 from journal.intake.footprint import explained
+from journal.intake.gate import unpack_batch
 from journal.intake.parties import party_of
 from journal.intake.read_barriers import ReadReply
 from journal.model.witness import Witness, check_mark
+from journal.node.applications.clients import ActiveClients
 from journal.node.config import Environment
 from journal.node.config import NodeConfig as NodeConfig
 from journal.node.lease.pause import check_not_paused
@@ -42,9 +44,10 @@ from journal.node.parts import build
 from journal.node.report import RESTS, Report, members_of
 from journal.node.requests.commands import CommandReply
 from journal.node.requests.duplicates import ComparingReply
+from journal.node.requests.held import HeldBatches
 from journal.node.requests.leader_calls import Call, Kind
 from journal.node.trio_driver import TrioClock as TrioClock
-from journal.offers import RawBatch, Rejected, Verdict
+from journal.offers import Offer, RawBatch, Rejected, Verdict, pack_nameless
 from journal.paxos.changes import MemberChange
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Reached
@@ -100,6 +103,8 @@ class Node(NodeLoop):
         self._has_stopped = trio.Event()
         arrivals = Arrivals(config.limits, self._admit)
         super().__init__(parts, transport, arrivals, self._serve_call, self._has_stopped.set, links)
+        self._held = HeldBatches(config.limits, self._charge_held)
+        self._active_clients = ActiveClients(env, parts.space, self._charge_quota)
         self._report = Report(parts, links, certificate, lambda: self.is_fold_deferred)
         self._history: tuple[Witness | None, str] = None, ""
         """Cache for ``history``, which every response to an offer carries."""
@@ -283,37 +288,82 @@ class Node(NodeLoop):
         if (refusal := self._disk_space.refusal(batch, self._clock.now())) is not None:
             raise refusal
         check_not_paused(self.space, batch)
-        # An application's usage is known only once the entries of earlier leaders are folded.
-        if batch.base > self.space.revision or (self._leases.is_taking_over and caller and caller.grant):
-            self._submit_after_barrier(batch, reply, caller)
+        if (
+            batch.client in self._held.by_client
+            or self._needs_barrier(batch, caller)
+            or self._note_of_reissue(caller)
+        ):
+            self._hold(batch, reply, caller)
         else:
             self._charge(batch, reply, caller)
 
-    def _submit_after_barrier(self, batch: RawBatch, reply: Reply, caller: Caller | None) -> None:
-        """Admit a batch whose client has seen a later revision (``base``) than this node, after a read
-        barrier. If ``base`` is still ahead then, refuse it: it comes from a recreated or restored cluster,
-        which may have decided the offer already. Later commits here would hide that."""
+    def _needs_barrier(self, batch: RawBatch, caller: Caller | None) -> bool:
+        """Return whether the client has seen a later revision (``base``) than this node, or is an
+        application, whose usage is known only once the entries of earlier leaders are folded."""
+        return batch.base > self.space.revision or (
+            self._leases.is_taking_over and caller is not None and caller.grant is not None
+        )
+
+    def _note_of_reissue(self, caller: Caller | None) -> Offer | None:
+        if caller is None or caller.identity is None or not caller.grant:
+            return None
+        return self.quotas.roster.note_of_reissue(caller.identity, caller.serial)
+
+    def _hold(self, batch: RawBatch, reply: Reply, caller: Caller | None) -> None:
+        """Admit a batch after its client's earlier ones, and after a read barrier or a note if it needs one.
+        If ``base`` is still ahead then, refuse it: it comes from a recreated or restored cluster, which may
+        have decided the offer already. Later commits here would hide that."""
+        ready = self._held.add(batch, reply, caller)
+
+        def await_barrier(_result_of_note: object = None) -> None:
+            try:
+                self.read_barrier(folded)
+            except JournalError as error:
+                ready(error)
 
         def folded(revision: Revision | JournalError) -> None:
             if isinstance(revision, JournalError):
-                reply(revision)
+                ready(revision)
             elif batch.base > revision:
-                reply(RevisionInFuture(Revision(batch.base), revision))
-            elif not self._leader_state.leads or self._stopping:
-                reply(self._leader_state.leader_error())
+                ready(RevisionInFuture(Revision(batch.base), revision))
             else:
                 try:
-                    self._charge(batch, reply, caller)
+                    is_ready = not self._offer_note_of_reissue(caller, await_barrier)
                 except JournalError as error:
-                    reply(error)
+                    ready(error)
+                    return
+                if is_ready:
+                    ready(None)
 
-        self.read_barrier(folded)
+        if self._needs_barrier(batch, caller):
+            await_barrier()
+        else:
+            folded(self.space.revision)
+
+    def _offer_note_of_reissue(self, caller: Caller | None, reply: Reply) -> bool:
+        """Return whether ``caller`` needs that note, and if so offer it. Raises ``Overloaded``."""
+        if not self._leader_state.leads or self._stopping or not (note := self._note_of_reissue(caller)):
+            return False
+        batch = unpack_batch(pack_nameless([note], self.space.revision), self.config.limits)
+        self._admission.submit(batch, reply)
+        self.wake()
+        return True
+
+    def _charge_held(self, batch: RawBatch, reply: Reply, caller: Caller | None) -> None:
+        if not self._leader_state.leads or self._stopping:
+            raise self._leader_state.leader_error()
+        self._charge(batch, reply, caller)
 
     def _charge(self, batch: RawBatch, reply: Reply, caller: Caller | None) -> None:
-        if caller is not None and self.quotas.applies_to(batch, caller):
-            self.quotas.admit(batch, reply, caller, self._enqueue)
-        else:
+        if caller is None or not self.quotas.applies_to(batch, caller):
             self._enqueue(batch, reply, caller)
+        elif caller.grant:
+            self._active_clients.admit(batch, reply, caller)
+        else:
+            self._charge_quota(batch, reply, caller)
+
+    def _charge_quota(self, batch: RawBatch, reply: Reply, caller: Caller) -> None:
+        self.quotas.admit(batch, reply, caller, self._enqueue)
 
     def _enqueue(self, batch: RawBatch, reply: Reply, caller: Caller | None) -> None:
         self._admission.submit(batch, reply, party=party_of(batch.client, caller))

@@ -5,6 +5,7 @@ other key. A field that it lacks has its default, and ``null`` means no limit.
 """
 
 import json
+from contextlib import suppress
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -93,12 +94,15 @@ def chosen_amounts(record: bytes | None) -> dict[str, int | None]:
     }
 
 
-def is_valid_quota(record: bytes) -> bool:
-    """Return whether all of a quota's record has an effect."""
-    try:
-        return bool(json.loads(record) == chosen_amounts(record))
-    except ValueError, RecursionError:
-        return False
+def malformed_text(who: str, record: bytes | None) -> str:
+    """Return a warning if a part of a quota's record has no effect; otherwise nothing."""
+    with suppress(ValueError, RecursionError):
+        if record is None or json.loads(record) == chosen_amounts(record):
+            return ""
+    return (
+        f"the quota of {who} is malformed, so defaults apply to what cannot be read;"
+        f" `synod quota set {who}` or `synod quota rm {who}` repairs it"
+    )
 
 
 @lru_cache(maxsize=1_024)

@@ -134,6 +134,22 @@ def revoked_leases(value: bytes) -> list[int]:
         return [first for first in map(int, fields.get("leases", ())) if first]
 
 
+def pack_reissued(value: bytes) -> bytes:
+    """Return the value at ``revoked_key``, with the note that the identity uses a new certificate."""
+    with _fields(REVOKED, value) as fields:
+        return _pack(fields | {"reissued": True})
+
+
+def is_reissued(revocation: bytes, issued: bytes | None) -> bool:
+    """Return whether the values at ``revoked_key`` and ``issued_key`` show a certificate that is valid."""
+    with _fields(REVOKED, revocation) as fields:
+        if "reissued" in fields:
+            return True
+    with suppress(InvalidRequest):
+        return issued is not None and read_issued(issued).serial >= revoked_below(revocation)
+    return False
+
+
 def revoked_below(value: bytes | None) -> int:
     """Return the serial below which certificates are revoked, given the value at ``revoked_key``."""
     if not value:
@@ -196,7 +212,7 @@ def _fields(place: bytes, value: bytes) -> Iterator[dict[str, Any]]:
     """Yield a record's fields, turning parse errors in the block into ``InvalidRequest``."""
     try:
         yield json.loads(value)
-    except ValueError, TypeError, KeyError, OverflowError, RecursionError:
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
         raise InvalidRequest(
             place.decode(), f"holds {value[:60]!r}, which is not a valid record of this kind"
         ) from None

@@ -541,6 +541,11 @@ class Space:
     def sessions(self) -> int:
         return len(self._sessions)
 
+    @property
+    def session_table(self) -> Sessions:
+        """The clients' sessions. Only the fold may change them."""
+        return self._sessions
+
     def get(self, key: bytes, at: int | None = None) -> Record | None:
         """Return the record of ``key`` now, or as of revision ``at``; None if it did not exist. Raises
         ``RevisionCompacted``, ``RevisionInFuture`` or ``RecordDamaged``."""

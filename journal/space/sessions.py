@@ -33,7 +33,7 @@ Records are deleted as the session's floor passes them; the newest is kept.
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from struct import Struct
 from typing import Any
@@ -175,6 +175,9 @@ class Sessions:
 
     def get(self, client: bytes) -> Session | None:
         return self._sessions.get(client)
+
+    def items(self) -> Iterable[tuple[bytes, Session]]:
+        return self._sessions.items()
 
     def find(self, client: bytes, sequence: int, base: int | None = None) -> Verdict | None:
         """Return the verdict of an offer id, or None. With ``base``, return ``EXPIRED`` if an evicted

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from cluster.syntax.sizes import size
 from journal.client import Journal
 from journal.security.identity import Role, identity
-from journal.security.quotas import Quota, Usage, is_valid_quota, quota_key, read_quota
+from journal.security.quotas import Quota, Usage, malformed_text, quota_key, read_quota
 from synod.admin import quotas
 from synod.admin.identities import identities
 from synod.cli.client import AnyTarget
@@ -60,11 +60,8 @@ def list_usage(target: AnyTarget) -> None:
     usages, stored = with_journal(direct, run)
     seen = {usage.who for usage in usages}
     for who, record in stored.items():
-        if not is_valid_quota(record):
-            warn(
-                f"the quota of {who} is malformed, so defaults apply to what cannot be read;"
-                f" `synod quota set {who}` or `synod quota rm {who}` repairs it"
-            )
+        if text := malformed_text(who, record):
+            warn(text)
         if who not in seen:
             warn(f"the cluster has not seen {who} yet; `synod quota rm {who}` removes its quota")
             usages.append(Usage(who, read_quota(record), 0, 0, 0, 0))

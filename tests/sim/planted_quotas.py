@@ -2,8 +2,8 @@
 
 import pytest
 
-from journal.node.applications import quotas
 from journal.node.applications.quotas import Quotas
+from journal.node.applications.reservations import Reserved
 from journal.node.applications.roster import Roster
 from journal.node.node import Node
 from journal.security.quotas import UNLIMITED
@@ -34,16 +34,12 @@ def reserves_no_leases_for_the_cluster(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(5, shape=CALM)
 def does_not_charge_offers_in_flight(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(quotas._Reserved, "add", lambda *_arguments: None)
+    patch.setattr(Reserved, "add", lambda *_arguments: None)
 
 
 @mutant(30, shape=CRASHES)
 def admits_applications_before_it_has_folded_what_it_inherited(patch: pytest.MonkeyPatch) -> None:
-    def submit_after_barrier(self, batch, reply, caller):
-        (original if batch.base > self.space.revision else Node._charge)(self, batch, reply, caller)
-
-    original = Node._submit_after_barrier
-    patch.setattr(Node, "_submit_after_barrier", submit_after_barrier)
+    patch.setattr(Node, "_needs_barrier", lambda self, batch, _caller: batch.base > self.space.revision)
 
 
 @mutant(20, "scenarios=applications")

@@ -20,7 +20,7 @@ from journal.offer_parts import (
     SET_FIELD,
     SET_MEMBERS,
 )
-from journal.offers import ADJUST, GROWING, LEASE_GRANT, MORE_KEYS, PUT, SET_ADD, WITHDRAWN_KEY
+from journal.offers import ADJUST, GROWING, LEASE_GRANT, MORE_KEYS, PUT, SET_ADD, SET_REMOVE, WITHDRAWN_KEY
 from journal.space import Lease
 from journal.space.mutations import Fields, Refused
 from journal.space.record import PAYLOAD, VERSION, Stored, value_of
@@ -30,6 +30,10 @@ FIELD_BYTES: Final = 12
 """The most that a new field takes beyond its name and members."""
 DECODED_BYTES_MAX: Final = 1_024
 """A value up to this size is decoded to see whether an ``adjust`` adds a field. In a larger one, each may."""
+
+_REPACKING: Final = frozenset((ADJUST, SET_ADD, SET_REMOVE))
+_FLOAT_32: Final = b"\xca"
+_MAP_HEADS: Final = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
 
 
 class Charge(NamedTuple):
@@ -71,6 +75,24 @@ def charge_of(
                 FIELD_BYTES + len(name.encode()) for name in mutation[ADJUST_DELTAS] if name not in fields
             )
     return Charge(size, grants, bindings)
+
+
+def repacked_keys(offer: Sequence[Any]) -> set[bytes]:
+    """Return the keys whose values a raw offer decodes and packs again, with 64 bits for every float."""
+    return {mutation[KEY] for mutation in offer[MUTATIONS] if mutation[KIND] in _REPACKING} - {WITHDRAWN_KEY}
+
+
+def float_bytes_max(value: bytes) -> int:
+    """Return the most that repacking adds to a value, without decoding it."""
+    return 4 * value.count(_FLOAT_32) if value and value[0] in _MAP_HEADS else 0
+
+
+def float_bytes(value: bytes) -> int:
+    """Return what repacking adds to a value."""
+    try:
+        return max(len(Fields(value).pack(())) - len(value), 0)
+    except Refused:  # it is no map, or becomes too large unless the offer also removes members
+        return float_bytes_max(value)
 
 
 def writes_data(offer: Sequence[Any]) -> bool:

@@ -8,10 +8,10 @@ A new leader first folds what it has inherited, since those offers were charged 
 node keeps the usage, so a new leader has it at once, unless it has only just started (``space.sizes``).
 """
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import lru_cache
+from functools import lru_cache, partial
 from math import inf
 from typing import Any, Final
 
@@ -21,19 +21,28 @@ from journal.intake.footprint import BYTES_PER_WORK, stand_in
 from journal.intake.gate import unpack_batch
 from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASES_MAX
 from journal.model import etcd
-from journal.node.applications.charges import NOTHING, Charge, charge_of, writes_data
+from journal.node.applications.charges import (
+    NOTHING,
+    Charge,
+    charge_of,
+    float_bytes,
+    float_bytes_max,
+    repacked_keys,
+    writes_data,
+)
+from journal.node.applications.reservations import Admitted, Reservations, Reserved
 from journal.node.applications.roster import Roster
 from journal.node.config import Environment
 from journal.node.disk.capacity import DiskSpace
 from journal.node.fold.compaction import AutoCompactor
 from journal.node.fold.folding import Folding
-from journal.offer_parts import LABEL, SEQUENCE
-from journal.offers import RawBatch, Verdict, pack_raw_offers
+from journal.offer_parts import KEY, KIND, LABEL, MUTATIONS, PUT_VALUE, SEQUENCE
+from journal.offers import PUT, RawBatch, Verdict, pack_raw_offers
 from journal.security.identity import Identity
 from journal.security.policy import Caller
 from journal.security.quotas import UNLIMITED, Quota, Usage, exceeded_text, quota_key, read_quota
 from journal.space import Space
-from journal.space.record import ABSENT, PAYLOAD, Stored
+from journal.space.record import ABSENT, PAYLOAD, VERSION, Stored, value_of
 from journal.space.sizes import RECORD_BYTES, Size
 from journal.space.work import PLAIN
 
@@ -50,30 +59,16 @@ UNCOUNTED_DIVISOR: Final = 8
 """Until its stored bytes are counted, an application may add 1/N of its quota."""
 LOOKUP_WORK_MAX, LOOKUP_INTERVAL_S = 2_048, 0.025
 """Limit on the leader's reads from storage for one application's charges, in units of one put."""
+DECODED_BYTES_PER_WORK: Final = 128
 RETRY_AFTER_MS: Final = 1_000
-
-
-class _Reserved:
-    """The sum of the charges of undecided offers."""
-
-    __slots__ = ("bytes", "leased_keys", "leases")
-
-    def __init__(self) -> None:
-        self.bytes = self.leases = self.leased_keys = 0
-
-    def add(self, charge: Charge, sign: int) -> None:
-        self.bytes += sign * charge.bytes
-        self.leases += sign * charge.leases
-        self.leased_keys += sign * charge.leased_keys
 
 
 class _Account:
     """What the leader has admitted for one application, or for all other clients of etcd's API."""
 
-    def __init__(self) -> None:
-        self.reserved = _Reserved()
-        self.batches: dict[object, tuple[bytes, deque[tuple[int, Charge]]]] = {}
-        """The unanswered batches: each one's client, and its undecided offers' sequences and charges."""
+    def __init__(self, shared: Reserved) -> None:
+        self.reservations = Reservations(shared)
+        self.reserved = self.reservations.total
         self.settled_slot = 0
         self.uncounted_bytes = 0
         """The bytes that were admitted while the stored ones were being counted."""
@@ -98,13 +93,13 @@ class Quotas:
         self._clock = env.clock
         self._counters = env.counters
         self._space = space
-        self._roster = roster
+        self.roster = roster
         self._folding = folding
         self._disk_space = disk_space
         self._history = history
         self._damaged = damaged
         self._accounts: dict[str, _Account] = {}
-        self._reserved = _Reserved()
+        self._reserved = Reserved()
         self._tails = Counter[str]()
         self._all_tails = 0
 
@@ -114,8 +109,8 @@ class Quotas:
         """Follow the roster, and count on; return whether more is left. No slot may be partly folded."""
         sizes = self._space.sizes
         try:
-            if self._roster.refresh(now):
-                for application in self._roster.applications.values():
+            if self.roster.refresh(now):
+                for application in self.roster.applications.values():
                     self._sizes_of(application)
             if sizes.unfinished:
                 sizes.count(self._space, COUNT_STEP_KEYS)
@@ -126,7 +121,7 @@ class Quotas:
 
     def usages(self) -> list[Usage]:
         """Return the usage of every known application, by name."""
-        return [self.usage_of(application) for _who, application in sorted(self._roster.applications.items())]
+        return [self.usage_of(application) for _who, application in sorted(self.roster.applications.items())]
 
     def usage_of(self, application: Identity) -> Usage:
         sizes, table = self._sizes_of(application), self._space.lease_table
@@ -154,7 +149,7 @@ class Quotas:
         """Count a tail or an etcd watch until ``close_tail``. Raises ``QuotaExceeded`` or ``Overloaded``."""
         if caller.identity is None or not caller.grant:
             return
-        self._roster.note(caller.identity, caller.serial)
+        self.roster.note(caller.identity, caller.serial)
         who = caller.identity.short
         quota, shared_max = self._quota_of(who), self._limits.tails_max // TAILS_DIVISOR
         if quota.tails is not None and self._tails[who] >= quota.tails:
@@ -191,35 +186,27 @@ class Quotas:
         fit. Raises ``QuotaExceeded`` if disk space is short, ``Overloaded`` or ``OfferInvalid``."""
         application = caller.identity if caller.grant else None
         who = application.short if application else ""
-        account = self._accounts.get(who) or self._accounts.setdefault(who, _Account())
+        account = self._accounts.get(who) or self._accounts.setdefault(who, _Account(self._reserved))
         usage = _OF_OTHERS
         if application is not None:
-            self._roster.note(application, caller.serial)
+            self.roster.note(application, caller.serial)
             self._check_disk(batch)
             usage = self._counted_usage(application, account)
-        charges = deque[tuple[int, Charge]]()
-
-        def release() -> None:
-            account.batches.pop(release, None)
-            while charges:
-                self._reserve(account, charges.pop()[1], -1)
+        admitted = Admitted(batch)
 
         def answered(result: list[Verdict] | JournalError) -> None:
-            release()
+            account.reservations.release(admitted)
             reply(result)
 
         try:
-            refusals = self._charge(batch, usage, account, charges)
-            added = sum(charge.bytes for _sequence, charge in charges) if usage.is_counting else 0
-            if added and usage.quota.bytes is not None:
+            added, refusals = self._charge(admitted, usage, account)
+            if added and usage.is_counting and usage.quota.bytes is not None:
                 allowed = usage.quota.bytes // UNCOUNTED_DIVISOR
                 if account.uncounted_bytes + added > allowed:
                     raise Overloaded("uncounted_bytes_max", allowed, RETRY_AFTER_MS)
-            if charges:
-                account.batches[release] = batch.client, charges
             submit(self._with_stand_ins(batch, refusals) if refusals else batch, answered, caller)
         except JournalError:
-            release()
+            account.reservations.release(admitted)
             raise
         account.uncounted_bytes = account.uncounted_bytes + added if usage.is_counting else 0
 
@@ -247,45 +234,89 @@ class Quotas:
         self._space.sizes.count(self._space, COUNT_STEP_KEYS, self._sizes_of(application))
         return self.usage_of(application)
 
-    def _charge(
-        self, batch: RawBatch, usage: Usage, account: _Account, charges: deque[tuple[int, Charge]]
-    ) -> dict[int, str]:
-        """Reserve the charges of the offers that fit, and append them to ``charges``. Return the limits that
-        the others exceed, by index."""
-        space, versions, refusals = self._space, self._space.versions, {}
-        # Far below the quota, it is not worth a lookup to see what a put replaces.
+    def _charge(self, admitted: Admitted, usage: Usage, account: _Account) -> tuple[int, dict[int, str]]:
+        """Reserve the charges of the offers that fit. Return the bytes that this adds, and the limits that
+        the other offers exceed, by index."""
+        batch, reservations = admitted.batch, account.reservations
+        # Far below the quota, it is not worth a lookup to see what a put replaces, or what repacking adds.
         most = len(batch.data) + RECORD_BYTES * len(batch.offers)
         is_roomy = 2 * (usage.bytes + account.reserved.bytes + most) < _or_inf(usage.quota.bytes)
         is_roomy = is_roomy and not usage.is_counting
         if is_roomy and batch.work == PLAIN * len(batch.offers):  # each is one put without a lease
             if usage.who:
-                self._reserve(account, Charge(most), 1)
-                charges.append((batch.offers[-1][SEQUENCE], Charge(most)))
-            return {}
-
-        def current(key: bytes) -> Stored:
-            record = versions.young.get(key)
-            if record is None and account.work_left > 0:
-                versions.trim()
-                record = versions.current(key)
-                account.work_left -= 1 + len(record[PAYLOAD]) // BYTES_PER_WORK
-            return record or ABSENT
-
+                reservations.hold_lump(admitted, Charge(most))
+            return most, {}
+        current = _absent if is_roomy else partial(self._current, account)
+        if not is_roomy:
+            self._itemize_lumps(account)
+        added, refusals, widening = 0, {}, dict[bytes, int]()
         for index, offer in enumerate(batch.offers):
-            charge = charge_of(offer, space.leases, _absent if is_roomy else current)
-            if not usage.who:
-                charge = charge._replace(bytes=0)
-            if charge == NOTHING:
+            if self._is_decided(batch.client, offer[SEQUENCE]):
                 continue
-            limit = self._exceeded(charge, usage, account)
-            if limit and self._release_decided(account):
-                limit = self._exceeded(charge, usage, account)
-            if not limit:
-                self._reserve(account, charge, 1)
-                charges.append((offer[SEQUENCE], charge))
-            elif not self._is_decided(batch.client, offer[SEQUENCE]):
+            floats = 0 if is_roomy else self._float_bytes(offer, usage, account, widening)
+            charge = charge_of(offer, self._space.leases, current)
+            charge = charge._replace(bytes=charge.bytes + floats if usage.who else 0)
+            excess = reservations.excess(admitted, offer[SEQUENCE], charge)
+            limit = "" if excess == NOTHING else self._exceeded(excess, usage, account)
+            if limit and account.settled_slot != self._space.applied:
+                account.settled_slot = self._space.applied
+                reservations.release_decided(self._is_decided)
+                limit = self._exceeded(excess, usage, account)
+            if limit:
                 refusals[index] = limit
-        return refusals
+            elif usage.who or charge != NOTHING:
+                reservations.hold(admitted, offer, charge)
+                added += excess.bytes
+        return added, refusals
+
+    def _itemize_lumps(self, account: _Account) -> None:
+        """Charge the offers of the batches that were charged as a whole, so that their retries are free."""
+        for admitted in account.reservations.take_lumps():
+            for offer in admitted.batch.offers:
+                if not self._is_decided(admitted.batch.client, offer[SEQUENCE]):
+                    account.reservations.hold(admitted, offer, charge_of(offer, self._space.leases, _absent))
+
+    def _current(self, account: _Account, key: bytes) -> Stored:
+        return self._look_up(account, key) or ABSENT
+
+    def _look_up(self, account: _Account, key: bytes) -> Stored | None:
+        """Return a key's record; None if it is not cached, and the account may not read more now."""
+        versions = self._space.versions
+        record = versions.young.get(key)
+        if record is None and account.work_left > 0:
+            versions.trim()
+            record = versions.current(key)
+            account.work_left -= 1 + len(record[PAYLOAD]) // BYTES_PER_WORK
+        return record
+
+    def _float_bytes(
+        self, offer: Sequence[Any], usage: Usage, account: _Account, widening: dict[bytes, int]
+    ) -> int:
+        """Return what an offer may add by widening 32-bit floats. A put and a repacking of one key may be
+        folded in either order, so the later to arrive pays. ``widening`` caches it for the stored values."""
+        reservations, repacked, size = account.reservations, repacked_keys(offer), 0
+        for key in repacked:
+            if key not in widening:
+                widening[key] = self._stored_float_bytes(key, usage, account)
+            size += max(widening[key], reservations.float_bytes(key))
+        for mutation in offer[MUTATIONS] if repacked or reservations.repacked else ():
+            if mutation[KIND] == PUT and (
+                mutation[KEY] in repacked or mutation[KEY] in reservations.repacked
+            ):
+                size += float_bytes_max(mutation[PUT_VALUE])
+        return size
+
+    def _stored_float_bytes(self, key: bytes, usage: Usage, account: _Account) -> int:
+        """Return the most that repacking adds to a key's value; exactly, if that may decide a refusal."""
+        if (record := self._look_up(account, key)) is not None:
+            value = value_of(record) if record[VERSION] else b""
+            most = float_bytes_max(value)
+            if not most or usage.bytes + account.reserved.bytes + 2 * most <= _or_inf(usage.quota.bytes):
+                return most
+            if account.work_left > 0:
+                account.work_left -= 1 + len(value) // DECODED_BYTES_PER_WORK
+                return float_bytes(value)
+        raise Overloaded("lookup_work_max", LOOKUP_WORK_MAX, round(LOOKUP_INTERVAL_S * 1000))
 
     def _exceeded(self, charge: Charge, usage: Usage, account: _Account) -> str:
         """Return the name of the limit that ``charge`` would exceed, a colon and a text; or else nothing."""
@@ -309,21 +340,6 @@ class Quotas:
         if charge.leased_keys and table.bindings + reserved.leased_keys + charge.leased_keys > BINDINGS_MAX:
             return f"reserved_leased_keys: {BINDINGS_MAX:,} keys have leases: {why}"
         return ""
-
-    def _reserve(self, account: _Account, charge: Charge, sign: int) -> None:
-        account.reserved.add(charge, sign)
-        self._reserved.add(charge, sign)
-
-    def _release_decided(self, account: _Account) -> bool:
-        """Release the charges of the offers that are folded, although their batch is not answered yet, and
-        so count twice. Return False if that was done since the last slot."""
-        if account.settled_slot == self._space.applied:
-            return False
-        account.settled_slot = self._space.applied
-        for client, charges in account.batches.values():
-            while charges and self._is_decided(client, charges[0][0]):
-                self._reserve(account, charges.popleft()[1], -1)
-        return True
 
     def _is_decided(self, client: bytes, sequence: int) -> bool:
         return bool(client) and self._space.outcome(client, sequence) is not None

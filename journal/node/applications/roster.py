@@ -6,10 +6,21 @@ from math import inf
 from typing import Final, NamedTuple
 
 from journal.errors import InvalidRequest
+from journal.model.lease_pause import INHERITED
 from journal.node.fold.tails import TailHub
-from journal.offers import prefix_range
+from journal.offers import Offer, Put, prefix_range
 from journal.security.identity import Identity, Role, first_owned_lease
-from journal.security.records import ISSUED, REVOKED, read_issued, revoked_below, revoked_leases
+from journal.security.records import (
+    ISSUED,
+    REVOKED,
+    is_reissued,
+    issued_key,
+    pack_reissued,
+    read_issued,
+    revoked_below,
+    revoked_key,
+    revoked_leases,
+)
 from journal.space import Record, Space
 
 REFRESH_S: Final = 0.5
@@ -21,10 +32,9 @@ _PAGE_KEYS, _PAGE_BYTES = 1_000, 1024 * 1024
 
 
 class _Revocation(NamedTuple):
-    who: str
     revision: int
-    below: int
-    """The serial below which certificates are revoked."""
+    is_of_application: bool
+    is_reissued: bool
 
 
 class Roster:
@@ -74,8 +84,11 @@ class Roster:
         revocations = {}
         for who, record in self._records(REVOKED):
             with suppress(InvalidRequest):
-                for first in revoked_leases(record.value):
-                    revocations[first] = _Revocation(who, record.mod, revoked_below(record.value))
+                if first_leases := revoked_leases(record.value):
+                    issued = self._space.get(issued_key(who))
+                    is_valid = is_reissued(record.value, issued and issued.value)
+                    revocation = _Revocation(record.mod, who.startswith(f"{Role.APP}/"), is_valid)
+                    revocations.update(dict.fromkeys(first_leases, revocation))
         self._revocations = revocations
 
     def _records(self, prefix: bytes) -> Iterator[tuple[str, Record]]:
@@ -89,10 +102,33 @@ class Roster:
         """Return whether a lease must end because its owner was revoked.
 
         An offer that was admitted before the revocation may be folded after it. So an application's later
-        leases end too, until it has a new certificate.
+        leases end too, until the journal shows that it has a new certificate (``note_of_reissue``).
         """
         revocation = self._revocations.get(first_owned_lease(lease)) if self._revocations else None
-        return revocation is not None and (
-            granted_revision <= revocation.revision
-            or self._serials.get(revocation.who, inf) < revocation.below
-        )
+        if revocation is None:
+            return False
+        if granted_revision == INHERITED:  # a restore has erased when it was granted; it cannot be renewed
+            return not revocation.is_reissued
+        if granted_revision <= revocation.revision:
+            return True
+        is_up_to_date = not self._is_mentioned or granted_revision <= (self._read_revision or 0)
+        return revocation.is_of_application and not revocation.is_reissued and is_up_to_date
+
+    def note_of_reissue(self, application: Identity, serial: int) -> Offer | None:
+        """Return the offer that must be committed before those of a revoked application's new certificate,
+        if the journal does not show one yet. It also ends all leases up to then."""
+        who = application.short
+        if (revocation := self._space.get(revoked_key(who))) is None:
+            return None
+        issued = self._space.get(issued_key(who))
+        with suppress(InvalidRequest):
+            value = revocation.value
+            if (
+                not is_reissued(value, issued and issued.value)
+                and revoked_leases(value)
+                and serial >= revoked_below(value)
+            ):
+                expect = (revoked_key(who), revocation.mod), (issued_key(who), issued.mod if issued else 0)
+                note = Put(revoked_key(who), pack_reissued(value))
+                return Offer((note,), expect=expect, label=f"{who} has a new certificate")
+        return None

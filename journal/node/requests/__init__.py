@@ -1,1 +1,1 @@
-"""Forwarding to the leader, checks of repeated offers, and the leader's own proposals."""
+"""Forwarding to the leader, held batches, checks of repeated offers, and the leader's own proposals."""

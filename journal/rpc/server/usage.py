@@ -8,6 +8,7 @@ from journal.errors import JournalError
 from journal.rpc.pb import admin_pb2, journal_pb2
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
+from journal.security.quotas import Usage, malformed_text, quota_key
 
 LEASES_PER_PAGE: Final = 5_000
 WARNINGS_MAX: Final = 10
@@ -18,14 +19,20 @@ class UsageService:
         self._edge = edge
 
     def warnings(self) -> dict[str, str]:
-        """Return a text for some applications that have nearly used up a quota, by name."""
+        """Return a text for some applications whose quota is nearly used up or malformed, by name."""
         try:
             self._edge.node.check_readable()
             usages = self._edge.node.quotas.usages()
+            texts = (
+                (usage.who.partition("/")[2], text) for usage in usages if (text := self._warning(usage))
+            )
+            return dict(islice(texts, WARNINGS_MAX))
         except JournalError:  # the status must tell what is wrong with the node
             return {}
-        texts = ((usage.who.partition("/")[2], text) for usage in usages if (text := usage.warning()))
-        return dict(islice(texts, WARNINGS_MAX))
+
+    def _warning(self, usage: Usage) -> str:
+        record = self._edge.node.space.get(quota_key(usage.who))
+        return "; ".join(filter(None, (malformed_text(usage.who, record and record.value), usage.warning())))
 
     async def usage(self, _request: admin_pb2.UsageRequest, _caller: Caller) -> admin_pb2.UsageReply:
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)

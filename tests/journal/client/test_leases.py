@@ -138,7 +138,7 @@ async def test_leaving_a_lease_block_does_not_hang_while_the_journal_is_unreacha
 
 async def test_ttl_below_the_minimum_is_rejected(autojump_clock: object) -> None:
     async with client(FakeCluster()) as journal:
-        with pytest.raises(InvalidRequest, match="ttl_s"):
+        with pytest.raises(InvalidRequest, match=r"ttl_s.*LEASE_TTL_MS_MIN"):
             async with journal.lease(0.1):
                 pass
 

@@ -10,6 +10,7 @@ import trio
 from journal.client.submitter import WITHDRAWN
 from journal.errors import JournalError, Overloaded, QuotaExceeded
 from journal.limits import Limits
+from journal.model.lease_pause import INHERITED
 from journal.node.applications import quotas
 from journal.node.disk.capacity import DiskSpace
 from journal.offers import (
@@ -21,6 +22,7 @@ from journal.offers import (
     Offer,
     Put,
     SetAdd,
+    SetRemove,
     pack_batch,
     pack_offer,
 )
@@ -141,6 +143,97 @@ async def test_over_its_quota_an_application_can_do_all_that_adds_nothing(autoju
         assert used(leader) == (0, 0, 0)
 
 
+def begin(node, caller, data):
+    """Submit a batch; return a list that gets its verdicts."""
+    verdicts = []
+    node.submit(data, lambda result: verdicts.extend(result if type(result) is list else [result]), caller)
+    return verdicts
+
+
+def floats(key, count, width=32):
+    return Put(key, msgpack.packb({"n": 0, "s": [1], "f": [0.5] * count}, use_single_float=width == 32))
+
+
+@pytest.mark.parametrize(
+    "repack", [Adjust(b"shop/a", {"n": 1}), SetAdd(b"shop/a", "s", (2,)), SetRemove(b"shop/a", "s", (1,))]
+)
+@pytest.mark.parametrize("order", ["stored", "one offer", "put in flight", "repacking in flight"])
+async def test_floats_that_repacking_widens_are_charged(autojump_clock, repack, order):
+    async with running(3) as cluster:
+        leader, put = await cluster.leader(), floats(b"shop/a", 1_500)
+        await record(leader, SHOP, bytes=10_000)
+        await send(leader, SHOP, put if order == "stored" else Put(put.key, bytes(len(put.value))))
+        *earlier, last = {
+            "stored": [repack],
+            "one offer": [Offer((put, repack))],
+            "put in flight": [put, repack],
+            "repacking in flight": [repack, put],
+        }[order]
+        for mutation in earlier:
+            begin(leader, SHOP, batch(leader, SHOP, [mutation]))
+        assert await send(leader, SHOP, last) == ["quota_bytes"]
+        await record(leader, SHOP, bytes=14_000)
+        assert await send(leader, SHOP, put) + await send(leader, SHOP, repack) == ["ok", "ok"]
+        assert used(leader)[0] > 13_500
+
+
+async def test_over_its_quota_an_application_can_shrink_a_set_that_only_seems_to_have_floats(autojump_clock):
+    async with running(1) as cluster:
+        leader = await cluster.leader()
+        await send(leader, SHOP, Put(b"shop/a", msgpack.packb({"s": [1], "b": b"\xca" * 2_000})))
+        await record(leader, SHOP, bytes=10)
+        assert await send(leader, SHOP, SetRemove(b"shop/a", "s", (1,))) == ["ok"]
+
+
+async def test_a_repacking_whose_value_cannot_be_read_yet_is_put_off(autojump_clock, monkeypatch):
+    async with running(1) as cluster:
+        leader = await cluster.leader()
+        await send(leader, SHOP, floats(b"shop/a", 1_500))
+        await record(leader, SHOP, bytes=10_000)
+        await trio.sleep(1)
+        monkeypatch.setattr(quotas, "LOOKUP_WORK_MAX", 0)
+        with pytest.raises(Overloaded, match="lookup_work_max"):
+            await send(leader, SHOP, Adjust(b"shop/a", {"n": 1}))
+
+
+@pytest.mark.parametrize("size", [300, 1_000], ids=["as a whole", "by offer"])
+async def test_retries_of_an_offer_in_flight_are_charged_once(autojump_clock, size):
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        await record(leader, SHOP, bytes=1_000, leases=1)
+        await trio.sleep(1)
+        for mutation in (sized(b"shop/a", size), *grants(SHOP, [1])):
+            data = batch(leader, SHOP, [mutation])
+            for _ in range(4):
+                begin(leader, SHOP, data)
+        rest = [sized(b"shop/b", 1_000 - size)] if size < 1_000 else [Delete(b"shop/b")]
+        assert await send(leader, SHOP, *rest) == ["ok"]
+        assert used(leader) == (1_000, 1, 0) and not leader.counters.limits_hit
+
+
+async def test_a_larger_offer_under_the_id_of_one_in_flight_pays_the_difference(autojump_clock):
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        await record(leader, SHOP, bytes=1_000)
+        await trio.sleep(1)
+        for size in (600, 2_000):
+            offer = pack_offer(1, Offer((sized(b"shop/a", size),)))
+            begin(leader, SHOP, pack_batch(b"app/shop:", 0, 0, [offer]))
+        assert leader.counters.limits_hit == {"quota_bytes": 1}
+
+
+async def test_a_batch_whose_last_offer_is_decided_is_charged_for_the_others(autojump_clock):
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        await record(leader, SHOP, bytes=10_000)
+        await trio.sleep(1)
+        puts = sized(b"shop/a", 4_000), sized(b"shop/b", 100)
+        first, last = (pack_offer(number, Offer((put,))) for number, put in enumerate(puts))
+        await send(leader, SHOP, data=pack_batch(b"app/shop:1", 0, 0, [last]))
+        begin(leader, SHOP, pack_batch(b"app/shop:1", 0, 0, [first, last]))
+        assert await send(leader, SHOP, sized(b"shop/c", 9_000)) == ["quota_bytes"]
+
+
 async def test_offers_in_flight_cannot_spend_one_deletion_twice(autojump_clock):
     async with running(3) as cluster:
         leader = await cluster.leader()
@@ -184,6 +277,31 @@ async def test_a_new_leader_counts_the_offers_that_it_inherits(autojump_clock):
             await trio.sleep(0.001)
         assert not leaders[0].space.leases
         assert await send(leaders[0], SHOP, *grants(SHOP, [2])) == ["quota_leases"]
+
+
+async def test_a_clients_batches_keep_their_order_while_a_new_leader_takes_over(autojump_clock):
+    async with running(3) as cluster:
+        await cluster.kill((await cluster.leader()).config.node)
+        while not (leaders := [node for node in cluster.nodes.values() if node.parts.leader_state.leads]):  # noqa: ASYNC110
+            await trio.sleep(0.0001)
+        [leader], results = leaders, []
+        assert leader.parts.leases.is_taking_over
+        for _ in range(100):
+            results.append(begin(leader, SHOP, batch(leader, SHOP, [Put(b"shop/a", b"")])))
+            await trio.sleep(0.0002)
+        assert not leader.parts.reads.waiting, "a busy client does not stay in the slow path"
+        await cluster.until(lambda: all(results))
+        assert results == sorted(results)
+
+
+async def test_batches_that_wait_for_a_barrier_are_limited_in_bytes(autojump_clock):
+    async with running(3, Limits(inflight_bytes_max=4 << 20)) as cluster:
+        leader = await cluster.leader()
+        ahead = pack_batch(b"app/shop:", 0, 99, [pack_offer(0, Offer((Put(b"shop/a", b""),)))])
+        leader.submit(ahead, lambda _error: None, SHOP)
+        with pytest.raises(Overloaded, match="inflight_bytes_max"):
+            for _ in range(1_000):
+                begin(leader, SHOP, batch(leader, SHOP, [Put(b"shop/a", b"")]))
 
 
 async def test_applications_and_etcds_clients_together_leave_leases_to_the_cluster(
@@ -313,6 +431,59 @@ async def test_a_revocation_ends_leases_in_flight_but_not_those_of_a_new_certifi
         await cluster.start(1)
         await trio.sleep(5)
         assert set(cluster.nodes[1].space.leases) == {lease(SHOP, 2)}
+
+
+@pytest.mark.parametrize("is_old_certificate_recorded", [True, False])
+async def test_a_new_leader_keeps_the_leases_of_a_certificate_that_is_not_recorded(
+    autojump_clock, is_old_certificate_recorded
+):
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        if is_old_certificate_recorded:
+            await record(leader, SHOP)
+        for node in cluster.nodes.values():
+            node.quotas.open_tail(SHOP)
+        await revoke(leader, SHOP)
+        await send(leader, SHOP, *grants(SHOP, [1]))
+        assert await send(leader, application("shop", serial=2), *grants(SHOP, [2])) == ["ok"]
+        await cluster.kill(leader.config.node)
+        leader = await cluster.leader()
+        await trio.sleep(3)
+        assert set(leader.space.leases) == {lease(SHOP, 2)}
+
+
+async def test_a_lease_is_not_ended_by_a_revocation_record_that_has_changed_since_it_was_read(autojump_clock):
+    async with running(1) as cluster:
+        leader = await cluster.leader()
+        await revoke(leader, SHOP)
+        await cluster.until(lambda: leader.quotas.roster.is_revoked(lease(SHOP, 1), 1))
+        await send(leader, application("shop", serial=2), *grants(SHOP, [2]))
+        await trio.sleep(3)
+        assert set(leader.space.leases) == {lease(SHOP, 2)}
+
+
+async def test_a_restore_ends_the_inherited_leases_only_of_identities_that_are_still_revoked(autojump_clock):
+    async with running(1) as cluster:
+        leader = await cluster.leader()
+        for caller in (SHOP, BANK, AGENT):
+            await revoke(leader, caller)
+        await send(leader, application("shop", serial=2), Put(b"shop/a", b""))
+        await record(leader, AGENT._replace(serial=2))
+        await trio.sleep(1)
+        is_revoked = leader.quotas.roster.is_revoked
+        assert [is_revoked(lease(caller, 1), INHERITED) for caller in (SHOP, BANK, AGENT)] == [
+            False,
+            True,
+            False,
+        ]
+
+
+async def test_a_malformed_revocation_does_not_stop_a_node(autojump_clock):
+    async with running(1) as cluster:
+        leader = await cluster.leader()
+        await submit(leader, Offer((Put(revoked_key("app/bank"), b"[]"),)))
+        await trio.sleep(1)
+        assert await send(leader, SHOP, Put(b"shop/a", b"")) == ["ok"]
 
 
 @pytest.mark.parametrize("record", [None, b"", b"[1]", b"\xff", b'{"bytes": -1, "leases": "5", "other": 1}'])

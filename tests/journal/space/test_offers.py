@@ -221,7 +221,8 @@ REFUSED = [
     ("offers[0].mutations[0].members[0]", "must be int or str", offer(mutations=[[5, b"k", "f", [True]]])),
     ("offers[0].mutations[0].members", "twice", offer(mutations=[[4, b"k", "f", [1, 2, 1]]])),
     ("offers[0].mutations[0].lease", "0 is not within 1 to", offer(mutations=[[6, 0, 1000]])),
-    ("offers[0].mutations[0].ttl_ms", "499 is not within 500 to 9000000000000", offer(mutations=[[6, 1, 499]])),
+    ("offers[0].mutations[0].ttl_ms", "499 is under LEASE_TTL_MS_MIN=500", offer(mutations=[[6, 1, 499]])),
+    ("offers[0].mutations[0].ttl_ms", "is over LEASE_TTL_MS_MAX=", offer(mutations=[[6, 1, 2**62]])),
     ("offers[0].mutations[0].lease", "0 is not within 1 to", offer(mutations=[[7, 0]])),
 ]  # fmt: skip
 
