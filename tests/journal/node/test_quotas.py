@@ -10,7 +10,7 @@ import trio
 from journal.client.submitter import WITHDRAWN
 from journal.errors import JournalError, Overloaded, QuotaExceeded
 from journal.limits import Limits
-from journal.model.lease_pause import INHERITED
+from journal.model import lease_pause
 from journal.node.applications import quotas
 from journal.node.disk.capacity import DiskSpace
 from journal.offers import (
@@ -31,8 +31,10 @@ from journal.security.identity import identity
 from journal.security.policy import Caller
 from journal.security.quotas import Quota, pack_quota, quota_key, read_quota
 from journal.security.records import Issued, issued_key, pack_revoked, revoked_key
+from journal.snapshots import restore
 from journal.space import moves
 from journal.space.sizes import RECORD_BYTES
+from journal.storage.memory import MemoryStorage
 from tests.journal.node.cluster import running, submit
 
 DAY_MS = 86_400_000
@@ -469,13 +471,14 @@ async def test_a_restore_ends_the_inherited_leases_only_of_identities_that_are_s
             await revoke(leader, caller)
         await send(leader, application("shop", serial=2), Put(b"shop/a", b""))
         await record(leader, AGENT._replace(serial=2))
-        await trio.sleep(1)
-        is_revoked = leader.quotas.roster.is_revoked
-        assert [is_revoked(lease(caller, 1), INHERITED) for caller in (SHOP, BANK, AGENT)] == [
-            False,
-            True,
-            False,
-        ]
+        await send(leader, Caller(), *(grants(caller, [1])[0] for caller in (SHOP, BANK, AGENT)))
+        cluster.nodes[1].stop()
+        await cluster.ended[1].wait()
+        backup, cluster.storages[1] = cluster.storages[1], MemoryStorage()
+        await restore._store(cluster.storages[1], restore.past(backup, leader.space.revision, 1_000))
+        await cluster.start(1)
+        await trio.sleep(5)
+        assert set(cluster.nodes[1].space.leases) == {lease(SHOP, 1), lease(AGENT, 1), lease_pause.LEASE}
 
 
 async def test_a_malformed_revocation_does_not_stop_a_node(autojump_clock):

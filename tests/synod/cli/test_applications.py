@@ -373,6 +373,14 @@ def test_the_list_shows_a_quota_that_is_unused_or_malformed(site, synod):
     assert synod("quota", "rm", "app/shpo", *target).code == 0
 
 
+def test_status_warns_of_a_malformed_quota(site, synod):
+    target = site.machines.target
+    site.journal(site.issue("typo", "--prefix=typo/")).put(b"typo/a", b"")
+    site.journal(site.operator).put(b"identity/quota/app/typo", b'{"bytes": "1G"}')
+    until(lambda: "the quota of app/typo is malformed" in synod("status", *target).err)
+    assert synod("quota", "rm", "app/typo", *target).code == 0
+
+
 def test_only_a_revocation_of_an_unknown_identity_suggests_unlisted(site, synod):
     for verb in ("list", "revoke"):
         done = synod("lease", verb, "--owner=app/nobody", *site.machines.target)
