@@ -40,6 +40,7 @@ from journal.errors import JournalError, Overloaded
 from journal.intake.aside import SetAside
 from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.costs import Estimator, Puts
+from journal.intake.disk_pace import DiskPace
 from journal.intake.entry_check import WIDE_WORK, Decoded
 from journal.intake.fair_queue import FairQueue, backlog_share, is_disk_bound_commit
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
@@ -233,6 +234,7 @@ class Admission:
         self._checked_for: Submission | None = None  # its other offers may share the last long check
         self._estimator = Estimator(space)
         self._load = 0  # of the entries in flight
+        self._pace: DiskPace | None = None  # only while the disks are behind
         self._offers_held, self._bytes_held = Holdings(), Holdings()
         self._is_held = False
         """True while the first queued offer must wait for an in-flight entry to be folded."""
@@ -313,6 +315,16 @@ class Admission:
             self.waiting_bytes += size
             self._queue.add(party, raw.client, part)
 
+    def note_disks(self, now: float, *, are_behind: bool) -> bool:
+        """Slow down the parties that write much, or stop doing so. Return whether any may now go on."""
+        pace = self._pace = (self._pace or DiskPace(now)) if are_behind else None
+        if pace is not None:
+            pace.advance(now)
+        rested = [party for party in self._queue.resting if pace is None or not pace.must_wait(party)]
+        for party in rested:
+            self._queue.resume(party)
+        return bool(rested)
+
     def _enqueue(self, part: _Part) -> None:
         self._queue.add(part.submission.party, part.submission.raw.client, part)
 
@@ -340,6 +352,9 @@ class Admission:
         queue = self._queue
         while queue.count and seen < limits.entry_work_max:
             part = queue.first()
+            if self._pace is not None and self._pace.must_wait(part.submission.party):
+                queue.rest()
+                continue
             if part.submission.revoked and self._would_overtake_expiry(part):
                 queue.prefer(LEADER)
                 continue
@@ -401,6 +416,8 @@ class Admission:
                 work += part.work
                 proposal.load += load
                 replaced_bytes += replaces
+                if self._pace is not None and part.submission.party is not LEADER:
+                    self._pace.charge(part.submission.party, len(blob) + replaces + part.footprint_bytes)
                 if raw.work >= UNKNOWN:
                     proposal.is_cost_unknown = True
         self._take_from_backlog()

@@ -36,10 +36,13 @@ class WorkQueue[T]:
         """What ``first`` returned last, while it is queued."""
         self._accounts: dict[Party, _Account[T]] = {}
         self._round = deque[_Account[T]]()
+        self.resting: dict[Party, _Account[T]] = {}
+        """The parties that get no turn until ``resume``. Their items are not in ``count``."""
         self._items = deque[T]()  # those of the client whose turn it is
 
     def __iter__(self) -> Iterator[T]:
-        return (item for account in self._round for items in account.clients.values() for item in items)
+        accounts = *self._round, *self.resting.values()
+        return (item for account in accounts for items in account.clients.values() for item in items)
 
     def items_of(self, party: Party) -> list[T]:
         account = self._accounts.get(party)
@@ -54,7 +57,7 @@ class WorkQueue[T]:
             account.clients[client].append(item)
         else:
             account.clients[client] = deque((item,))
-        self.count += 1
+        self.count += party not in self.resting
 
     def first(self) -> T:
         """Return the item whose turn it is; the queue must not be empty. Call it only when the item can be
@@ -95,6 +98,16 @@ class WorkQueue[T]:
         self._items.extendleft((*reversed(items), first))
         self.count += len(items)
 
+    def rest(self) -> None:
+        """Give the party of the first item no further turn."""
+        account = self._round.popleft()
+        self.resting[account.party], self.current = account, None
+        self.count -= sum(map(len, account.clients.values()))
+
+    def resume(self, party: Party) -> None:
+        self._round.append(account := self.resting.pop(party))
+        self.count += sum(map(len, account.clients.values()))
+
     def prefer(self, party: Party) -> None:
         """Give the turn to ``party``, which has items, for at least one of them."""
         account = self._accounts[party]
@@ -107,3 +120,4 @@ class WorkQueue[T]:
         self.count, self.current, self._items = 0, None, deque()
         self._accounts.clear()
         self._round.clear()
+        self.resting.clear()

@@ -349,6 +349,9 @@ class NodeLoop:
         self._members.tick(now)
         self._snapshots.tick(now)
         self.send(self._maintenance.check_disk(now, is_silent=bool(self._identities.disowned)))
+        are_behind = self._leader_state.leads and self._disk_space.are_disks_behind(now)
+        if self._admission.note_disks(now, are_behind=are_behind):
+            self.wake()
         if self._catch_up.is_installing or self._folding.is_mid_slot:
             return
         self._maintenance.propose_compaction(now, self._compact_as_due, may_propose=not self._stopping)

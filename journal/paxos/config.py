@@ -34,6 +34,7 @@ class PeerProgress(NamedTuple):
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
+    disk_is_behind: bool = False
 
 
 class DiskState(NamedTuple):
@@ -46,6 +47,7 @@ class DiskState(NamedTuple):
     and Learned, which is as safe as message loss, and starts no election. It still promises."""
     compact_to: int = 0
     for_room: int = 0
+    disk_is_behind: bool = False
 
 
 class Recovered(NamedTuple):

@@ -803,6 +803,7 @@ class Paxos:
                 overfull=disk.overfull,
                 rests=disk.rests,
                 for_room=disk.for_room,
+                disk_is_behind=disk.disk_is_behind,
                 disk_hangs=self._timeouts.disk_hangs,
             )
             self._outbox.send(sender, reply)

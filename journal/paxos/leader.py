@@ -88,6 +88,7 @@ class _Peer:
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
+    disk_is_behind: bool = False
     accepted: Slot = NOTHING
 
 
@@ -350,6 +351,7 @@ class Leadership:
         peer.probe = max(peer.probe, reply.probe)
         peer.full, peer.compact_to, peer.overfull = reply.full, reply.compact_to, reply.overfull
         peer.rests, peer.for_room, peer.disk_hangs = reply.rests, reply.for_room, reply.disk_hangs
+        peer.disk_is_behind = reply.disk_is_behind
         if reply.full or self.has_full_peer:
             self.has_full_peer = any(peer.full for peer in self._peers.values())
         if self.reads.is_confirming:
@@ -465,6 +467,7 @@ class Leadership:
                 peer.rests,
                 peer.for_room,
                 peer.disk_hangs,
+                peer.disk_is_behind,
             )
             for node, peer in sorted(self._peers.items())
             if node != me

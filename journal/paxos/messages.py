@@ -175,6 +175,8 @@ class HeartbeatReply:
     for_room: int = 0
     """How many revisions of the compaction request ``compact_to`` are due only to low disk space."""
     disk_hangs: bool = False
+    disk_is_behind: bool = False
+    """True if the follower's disk may soon stop all writes, unless fewer come (``intake.disk_pace``)."""
     folded: ChainAt | None = _folded_field()
 
 

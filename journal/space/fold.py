@@ -332,6 +332,7 @@ class Space:
             self.changed = view.changed
         self.revision = revision
         self.chain = chain
+        self.slots.chains.append(chain)
         self.applied = slot
         writes.append(self._state())
         self._is_broken = False

@@ -6,6 +6,7 @@ reader needs them.
 """
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import sha256
@@ -39,6 +40,7 @@ from journal.types import Revision, Slot
 CHAIN_START: Final = bytes(32)
 SLOTS_IN_MEMORY: Final = 65_536
 """Minimum number of recent slots, folded since startup, whose revisions are indexed in memory."""
+CHAINS_IN_MEMORY: Final = 256
 OLDER_SLOTS_CACHED: Final = 32_768
 """Number of other slots whose last revisions are cached. A search for a revision visits log2(slots) of them,
 and reading one old version takes several searches."""
@@ -105,6 +107,9 @@ class Slots:
         """The log up to this revision is being trimmed incrementally."""
         self._recent_slots = SlotIndex(Slot(1), Revision(0))
         self._cached_after = lru_cache(OLDER_SLOTS_CACHED)(self._after)
+        self.chains: deque[bytes] = deque(maxlen=CHAINS_IN_MEMORY)
+        """The chains of the last folded slots. Peers' messages ask for them, and an outcome may be huge."""
+        self._cached_chain = lru_cache(CHAINS_IN_MEMORY)(self._stored_chain)
         self._slots_ahead = 0
         """The slot less the revision, in the last search among the slots that are not indexed in memory."""
         self._summaries_swept = 0
@@ -158,6 +163,12 @@ class Slots:
             return CHAIN_START
         if slot == self._space.applied:
             return self._space.chain  # after a snapshot there is no record of it
+        if not self.first <= slot < self._space.applied:
+            return None
+        age = self._space.applied - slot
+        return self.chains[-1 - age] if age < len(self.chains) else self._cached_chain(slot)
+
+    def _stored_chain(self, slot: Slot) -> bytes | None:
         record = self.outcome(slot)
         return None if record is None else outcome_head(record).chain
 

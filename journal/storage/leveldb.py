@@ -71,6 +71,10 @@ _HELD = (os.strerror(errno.EAGAIN), os.strerror(errno.EACCES), "already held by 
 _TOP_LEVELS = re.compile(rb"^ +[01] +\d+ +(\d+) ", re.MULTILINE)
 """Extracts the sizes of levels 0 and 1, in MiB, from ``leveldb.stats``."""
 MERGE_POLL_S = 0.002
+BEHIND_TABLES = 7
+"""LevelDB begins to compact level 0 at four tables, and stops all writes at twelve."""
+TOP_FREE_DIVISOR = 8
+"""During a manual compaction, levels 0 and 1 may take 1/N of the free space before writes wait for it."""
 _SYNCED = b"\xff\xffsynced"
 """The key of the synced batch count. It sorts after all other keys and is hidden from iteration."""
 
@@ -219,12 +223,13 @@ class LevelDBStorage(_Reads):
             raise self._fail(error) from error
 
     def _let_merge_catch_up(self) -> None:
-        """Block while a manual LevelDB compaction runs and levels 0 and 1 exceed their steady-state size.
+        """Block while a manual LevelDB compaction runs and levels 0 and 1 take too much of the disk.
 
         It stays at level 0 as long as new tables arrive, and takes priority over the automatic compactions
         that drain level 1. Each step rewrites all of level 1, which would grow until the disk is full.
         """
-        while self._is_merging and self._top_bytes() > self._top_bytes_max:
+        bytes_max = max(self._top_bytes_max, (self.free_bytes() or 0) // TOP_FREE_DIVISOR)
+        while self._is_merging and self._top_bytes() > bytes_max:
             time.sleep(MERGE_POLL_S)
 
     def _top_bytes(self) -> int:
@@ -293,6 +298,11 @@ class LevelDBStorage(_Reads):
 
     def capacity_bytes(self) -> int:
         return capacity_bytes(self._path)
+
+    def is_behind(self) -> bool:
+        if int(self._db.get_property(b"leveldb.num-files-at-level0")) >= BEHIND_TABLES:
+            return True
+        return self._is_merging and self._top_bytes() > self._top_bytes_max
 
     def bytes_in(self, start: bytes, stop: bytes) -> int:
         size: int = self._db.approximate_size(start, stop)

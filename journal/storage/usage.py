@@ -40,10 +40,14 @@ class Sized(Protocol):
 
 
 class Disk(Sized, Protocol):
-    """A storage whose disk space can be measured and reclaimed. Every method may block."""
+    """A storage whose disk space can be measured and reclaimed. Its methods may block."""
 
     def capacity_bytes(self) -> int:
         """Return the size of the file system."""
+        ...
+
+    def is_behind(self) -> bool:
+        """Return whether LevelDB's compactions lag so far that it may soon stop writes. Does not block."""
         ...
 
     def adjust_ballast(self, reserve_bytes: int) -> int | None:

@@ -11,6 +11,7 @@ from typing import Any
 
 import trio
 
+import journal.intake.disk_pace
 import journal.intake.rewrites
 import journal.node.disk.maintenance
 import journal.node.fold.summarizer
@@ -30,6 +31,7 @@ from journal.errors import JournalError, RecordDamaged, SpaceFull, StorageError
 from journal.intake.footprint import ROWS_TOGETHER
 from journal.intake.rewrites import CHECKED_ROW_WORK
 from journal.node import Node
+from journal.node.disk.capacity import DiskSpace
 from journal.offers import Offer, Put
 from journal.types import Revision
 from synod.history.check import check
@@ -100,7 +102,7 @@ def simulate(options: Options, *, trace: bool = False, digest: bool = False) -> 
 def _format(options: Options) -> Iterator[None]:
     """Override the fold's constants, such as the session limit, with the run's options, for all nodes
     alike."""
-    constants: list[tuple[object, str, float]] = [
+    constants: list[tuple[object, str, object]] = [
         (journal.space.sessions, "FOLD_SESSIONS_MAX", options.sessions),
         (journal.space.sessions, "FOLD_SESSION_IDLE_REVISIONS_MAX", options.session_idle_revisions),
         (journal.space.recent, "FOLD_RECENT_BYTES_MAX", options.recent_bytes),
@@ -128,6 +130,11 @@ def _format(options: Options) -> Iterator[None]:
             (journal.space.moves, "BATCH_BYTES", 1),
             (journal.space.leases, "SMALL_BYTES", 50),
             (journal.space.versions, "READ_BYTES_MAX", 300),
+        ]
+    if options.seed % 4 == 3 and not options.link_mbit:  # each disk is behind for a third of the time
+        constants += [
+            (DiskSpace, "_is_disk_behind", lambda space: space._clock.now() % 0.9 < 0.3),
+            (journal.intake.disk_pace, "BYTES_PER_S", 4_000),
         ]
     if options.seed % 3 == 2:  # a run is too short for filtered tails to meet a summary of the usual size
         constants += [

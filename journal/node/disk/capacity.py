@@ -17,6 +17,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from journal.errors import JournalError, Overloaded, RecordDamaged, SpaceFull
+from journal.intake.disk_pace import must_slow
 from journal.intake.when_full import Allowance
 from journal.model.retention import DISK_PERCENT, SET_COMMAND, Retention
 from journal.node.config import Environment
@@ -208,7 +209,9 @@ class DiskSpace:
             compact_to = self.surveyed.compact_to
         else:
             compact_to = 0  # this node lags, so its retention policy may be outdated
+        writer.pauses_moves = self._is_disk_behind()
         state = core.disk_state._replace(
+            disk_is_behind=writer.pauses_moves or writer.is_filling_up,
             full=self._disk_repair.is_full or writer.is_holding_back or self.resting.lacks_room_for_snapshot,
             overfull=writer.is_holding_back and writer.held_bytes > HELD_BYTES_MAX,
             compact_to=compact_to,
@@ -221,6 +224,16 @@ class DiskSpace:
         if planned.refuses_for is None or not self._leader_state.leads:
             self._full_since = inf
         core.excuse(planned.excused, self.surveyed.snapshot_bytes if self._disk else self.size_bytes)
+
+    def _is_disk_behind(self) -> bool:
+        return self._disk is not None and self._disk.is_behind()
+
+    def are_disks_behind(self, now: float) -> bool:
+        """As leader, return whether the parties that write much must be slowed down."""
+        core, node = self._core, self._config.node
+        peers = core.peers_progress
+        are_behind = {peer: peers[peer].disk_is_behind for peer in self._leader_state.alive(now)}
+        return must_slow(node, are_behind | {node: core.disk_state.disk_is_behind}, core.membership.voter_ids)
 
     def requested_compaction(self, now: float) -> int:
         """As leader, return the revision to which the members' disks need the history compacted."""

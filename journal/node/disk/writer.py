@@ -78,6 +78,8 @@ class Writer:
         """Size of the superseded values (history) among the queued key-space records and moves."""
         self._moves: deque[moves.Move] = deque()
         self._moves_bytes = 0
+        self.pauses_moves = False
+        """True while the disk is behind. Moves then wait, unless a caller waits for them."""
         self._measured_bytes = 0
         """Size of the key-space records that were queued while there were moves, or as large."""
         self.is_holding_back = False
@@ -123,6 +125,12 @@ class Writer:
         on a full disk, which must fold the compaction that makes room."""
         size = max(self.held_bytes - self._moves_bytes, self._measured_bytes)
         return size + RECORD_BYTES * len(self.space_writes) > QUEUED_BYTES_MAX and not self.is_holding_back
+
+    @property
+    def is_filling_up(self) -> bool:
+        """True if the records that wait behind moves take a part of the memory that they may."""
+        size = self._measured_bytes + RECORD_BYTES * len(self.space_writes)
+        return bool(self._moves) and size > QUEUED_BYTES_MAX // 4 and not self.is_holding_back
 
     # -- queueing ---------------------------------------------------------------------
 
@@ -200,21 +208,22 @@ class Writer:
 
     def make_durable(self, slot: Slot) -> None:
         """Request an fsync of the fold results up to ``slot``. A call too early is ignored, so repeat it."""
-        if self.durable < slot <= self._host.folded() and not (self.is_writing or self.is_holding_back):
+        is_busy = self.is_writing or self.is_holding_back or self._moves
+        if self.durable < slot <= self._host.folded() and not is_busy:
             self._sync_wanted = True
             self.flush()
 
     def tick(self, now: float) -> None:
         """Flush key-space records that have waited ``flush_interval_s`` for a log write."""
         is_due = self.space_writes and now - self._space_writes_since >= self._flush_interval_s
-        if is_due and not self.is_holding_back:
+        if is_due and not self.is_holding_back and not self._moves:
             self.flush()
 
     # -- writing ----------------------------------------------------------------------
 
     def begin_write(self) -> None:
         """Start writing the queued records, unless a write is in progress."""
-        is_due = len(self.space_writes) >= SPACE_RECORDS_ALONE or self._moves
+        is_due = not self.pauses_moves if self._moves else len(self.space_writes) >= SPACE_RECORDS_ALONE
         if (is_due and not self.is_holding_back) or self._when_written:
             self._flush_wanted = self._is_ready = True
         if not self._is_ready or self.is_writing:
@@ -252,7 +261,7 @@ class Writer:
 
     def _add_key_space(self, batch: _Batch, writes: list[Write]) -> None:
         """Add the next moves to the ``writes`` of ``batch``, and after the last, the key-space records."""
-        if self._moves:
+        if self._moves and (batch.written or not self.pauses_moves):
             copies, size = moves.next_batch(self._moves, self.storage)
             writes += copies
             self._moves_bytes -= size

@@ -234,7 +234,7 @@ class Heartbeat(_message.Message):
     def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., chosen: _Optional[int] = ..., probe: _Optional[int] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., excused: _Optional[_Iterable[int]] = ..., snapshot_bytes: _Optional[int] = ..., takes_forwards: _Optional[bool] = ..., stalled: _Optional[bool] = ..., overtook: _Optional[bool] = ..., knows_apps: _Optional[bool] = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
-    __slots__ = ("ballot", "probe", "chosen", "full", "reached", "compact_to", "overfull", "can_rest", "rests", "for_room", "disk_hangs", "knows_rewrites")
+    __slots__ = ("ballot", "probe", "chosen", "full", "reached", "compact_to", "overfull", "can_rest", "rests", "for_room", "disk_hangs", "knows_rewrites", "disk_is_behind")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     PROBE_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
@@ -247,6 +247,7 @@ class HeartbeatReply(_message.Message):
     FOR_ROOM_FIELD_NUMBER: _ClassVar[int]
     DISK_HANGS_FIELD_NUMBER: _ClassVar[int]
     KNOWS_REWRITES_FIELD_NUMBER: _ClassVar[int]
+    DISK_IS_BEHIND_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     probe: int
     chosen: int
@@ -259,7 +260,8 @@ class HeartbeatReply(_message.Message):
     for_room: int
     disk_hangs: bool
     knows_rewrites: bool
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., probe: _Optional[int] = ..., chosen: _Optional[int] = ..., full: _Optional[bool] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., compact_to: _Optional[int] = ..., overfull: _Optional[bool] = ..., can_rest: _Optional[bool] = ..., rests: _Optional[bool] = ..., for_room: _Optional[int] = ..., disk_hangs: _Optional[bool] = ..., knows_rewrites: _Optional[bool] = ...) -> None: ...
+    disk_is_behind: bool
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., probe: _Optional[int] = ..., chosen: _Optional[int] = ..., full: _Optional[bool] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., compact_to: _Optional[int] = ..., overfull: _Optional[bool] = ..., can_rest: _Optional[bool] = ..., rests: _Optional[bool] = ..., for_room: _Optional[int] = ..., disk_hangs: _Optional[bool] = ..., knows_rewrites: _Optional[bool] = ..., disk_is_behind: _Optional[bool] = ...) -> None: ...
 
 class Learn(_message.Message):
     __slots__ = ("first", "last")

@@ -147,6 +147,7 @@ def _pack_body(message: messages.Message) -> px.Envelope:
                     rests=rests,
                     for_room=for_room,
                     disk_hangs=message.disk_hangs,
+                    disk_is_behind=message.disk_is_behind,
                     knows_rewrites=True,
                 )
             )
@@ -241,6 +242,7 @@ _DECODERS: Mapping[str, Callable[[Any], messages.Message]] = {
         m.rests,
         m.for_room,
         m.disk_hangs,
+        m.disk_is_behind,
     ),
     "pre_vote": lambda m: messages.PreVote(_unpack_ballot(m.ballot), Slot(m.chosen)),
     "pre_vote_reply": lambda m: messages.PreVoteReply(

@@ -199,3 +199,16 @@ async def test_one_offer_overwrites_many_large_values_in_small_batches(autojump_
     await submit(leader, Offer(tuple(Put(key, b"") for key in KEYS)))
     await cluster.until(lambda: disk.old_versions() == COUNT)
     assert disk.largest < 8 * SIZE
+
+
+async def test_moves_pause_while_the_disk_is_behind(autojump_clock, cluster):
+    node, disk = cluster.nodes[1], cluster.storages[1]
+    node.parts.disk_space._is_disk_behind = lambda: True
+    await trio.sleep(1)
+    await revoke(cluster)
+    await submit(node, put("other"))
+    await trio.sleep(5)
+    assert disk.old_versions() == 0
+    check_history(node.space)
+    node.parts.disk_space._is_disk_behind = lambda: False
+    await cluster.until(lambda: disk.old_versions() == COUNT)

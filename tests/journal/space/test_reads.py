@@ -347,3 +347,16 @@ def test_rows_of_large_values_come_in_parts(monkeypatch: pytest.MonkeyPatch) -> 
     world.flush()
     rows, following = world.space.versions.rows(b"", b"", 100, since=0)
     assert [key for key, _record in rows] == [b"k0", b"k1", b"k2"] and following == b"k2\0"
+
+
+def test_chains_of_earlier_slots_are_read_from_storage_once_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.space.slots.CHAINS_IN_MEMORY", 4)
+    world, reads = World(), []
+    for _ in range(6):
+        world.offer(put(b"k"))
+    world.flush()
+    get = world.storage.get
+    monkeypatch.setattr(world.storage, "get", lambda key: reads.append(key) or get(key))
+    for _ in range(3):
+        assert [world.space.slots.chain_at(slot) for slot in range(8)] == [*world.chains, None]
+    assert len(reads) == 2

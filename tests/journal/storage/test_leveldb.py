@@ -140,3 +140,16 @@ def test_write_buffer_size_is_randomized_per_node(tmp_path: Path, monkeypatch: p
         LevelDBStorage(tmp_path / str(number)).close()
     assert len(set(sizes)) == 5
     assert all(WRITE_BUFFER_BYTES_MIN <= size < WRITE_BUFFER_BYTES_MAX for size in sizes)
+
+
+def test_storage_is_behind_with_many_tables_at_level_0(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("journal.storage.leveldb.BEHIND_TABLES", 2)
+    are_behind = []
+    for _ in range(3):  # each opening turns the log into a table
+        storage = LevelDBStorage(tmp_path)
+        are_behind.append(storage.is_behind())
+        storage.write_now([(b"k", b"v")], sync=True)
+        storage.close()
+    assert are_behind == [False, False, True]
