@@ -79,6 +79,8 @@ class ChainComparison:
         self._ahead: dict[NodeId, list[ChainAt]] = {}
         self._reported: dict[NodeId, Slot] = {}
         """The last slot that each peer has folded, as it last said."""
+        self._contested: dict[NodeId, Slot] = {}
+        """The slot at which each peer's last ``Compare`` showed another chain."""
         self._askers: set[NodeId] = set()
         self._ask_at = now
         self._judge(now)
@@ -124,7 +126,10 @@ class ChainComparison:
             self._askers.add(sender)
             self.has_news = True
         common = message.common
-        if common is None or self._compare(sender, common, now) is not False or not message.upheld_by:
+        if common is None or self._compare(sender, common, now) is not False:
+            return
+        self._contested[sender] = common.slot
+        if not message.upheld_by:
             return
         is_removed = sender in self._core.newest_membership[1].retired
         unheard = (self._core.endpoints.keys() & message.upheld_by) - self.disputes.keys()
@@ -227,7 +232,11 @@ class ChainComparison:
 
     def _compare_for(self, peer: NodeId, wants_reply: bool, now: float) -> Compare:
         slot = min(self._space.applied, self._reported.get(peer, Slot(0)))
-        if self._chain_at(disputed := min(slot, self.disputes.get(peer, slot))) is not None:
+        disputed = self.disputes.get(peer, slot)
+        # A peer that contests a later slot may have trimmed the first, or have the right chain stored for it.
+        if disputed < (contested := self._contested.get(peer, disputed)) <= self._upheld_slot(now):
+            disputed = contested
+        if self._chain_at(disputed := min(slot, disputed)) is not None:
             slot = disputed  # a majority reaches it sooner than the latest one
         if (chain := self._chain_at(slot)) is None:
             return Compare(None, (), wants_reply)

@@ -91,6 +91,23 @@ async def test_idle_follower_that_differs_is_out_and_the_leader_stays(autojump_c
         await cluster.until(lambda: leader.space.reader.get(DISPUTES) is None)
 
 
+async def test_node_is_outvoted_although_its_record_of_the_first_disputed_slot_agrees(
+    autojump_clock: object,
+) -> None:
+    """It sent a wrong chain from its state record, and has folded the next slot since."""
+    async with running(3) as cluster:
+        leader, wrong, other = await roles(cluster)
+        first, post = leader.space.applied, cluster.network.post
+        intercept(cluster, lambda sent: sent.to != wrong.config.node or type(sent.message) is not Compare)
+        await diverge(cluster, {wrong: b"carol"})
+        await cluster.until(lambda: alarm_of(wrong) == "disputed")
+        for node in (leader, other):
+            node.parts.agreement.chains.note_difference(wrong.config.node, first, trio.current_time())
+        cluster.network.post = post  # type: ignore[method-assign]
+        await cluster.until(lambda: alarm_of(wrong) == "diverged")
+        assert await submit(leader, put("other")) == [3] and not leader.alarms() + other.alarms()
+
+
 async def test_leader_that_differs_is_replaced_before_an_election_timeout(autojump_clock: object) -> None:
     async with running(3) as cluster:
         wrong, *others = await roles(cluster)

@@ -65,7 +65,11 @@ def test_without_a_majority_none_serves_and_the_advice_restores_either_history(
     cluster.start_node(3)
     put_owner(c, b"bob")
     c.kill(2)
+    cluster.kill_node(
+        3, signal.SIGTERM
+    )  # or node 1 may fold what it had queued as leader before they compare
     cluster.start_node(1)
+    cluster.start_node(3)
     until(lambda: alarms(c, 1)[:1] == alarms(c, 3)[:1] == ["disputed"], "both stop serving")
     for node in (1, 3):
         assert_serves_nothing(view(c, node).endpoint)
@@ -87,8 +91,9 @@ def test_without_a_majority_none_serves_and_the_advice_restores_either_history(
         assert journal.get(b"owner").value == b"alice"
 
 
+@pytest.mark.parametrize("records", [2, pytest.param(1, marks=pytest.mark.long)], ids=["fold", "state"])
 def test_outvoted_node_rejoins_and_keeps_its_directory(
-    rejoining: Callable[..., Chaos], tmp_path: Path
+    rejoining: Callable[..., Chaos], tmp_path: Path, records: int
 ) -> None:
     c = rejoining()
     put_owner(c, b"alice")
@@ -100,7 +105,7 @@ def test_outvoted_node_rejoins_and_keeps_its_directory(
     key, chain = number_key(OUTCOME, state.applied), bytes(32)  # a wrong fold stores its chain in both
     outcome = chain + verify_checksum(key, storage.get(key) or b"")[len(chain) :]
     forged = [(STATE, state._replace(chain=chain).with_checksum()), (key, with_checksum(key, outcome))]
-    storage.write_now(forged, sync=True)
+    storage.write_now(forged[:records], sync=True)
     storage.close()
     c.cluster.start_node(wrong)
     until(lambda: voters(c) == {1, 2, 3, 4} - {wrong}, "it votes again")
