@@ -1,6 +1,7 @@
 """Renewal of a running process's certificate and trusted CAs. Only new connections use the new ones."""
 
 import logging
+import math
 import random
 import time
 from collections.abc import Callable, Sequence
@@ -13,7 +14,7 @@ from structlog.typing import FilteringBoundLogger
 from journal.errors import JournalError
 from journal.fleet import Fleet
 from journal.security.credentials import Credentials
-from journal.security.lifetime import RENEWED_AT
+from journal.security.lifetime import RENEWED_AT, Lifetime
 from journal.util.backoff import doubled_s
 lazy from journal.rpc.client.identity import refresh
 
@@ -40,9 +41,11 @@ class CertificateRenewer:
         rng: random.Random | None = None,
         news: Callable[[], object] | None = None,
         fleet: Fleet | None = None,
+        left_s_max: float = math.inf,
     ) -> None:
         """``endpoints`` returns the nodes' current endpoints. ``news`` returns a value that changes when the
-        CAs change, for processes that can detect this without polling."""
+        CAs change, for processes that can detect this without polling. A certificate with more than
+        ``left_s_max`` left is renewed at once, unless it is from a renewal."""
         self._credentials = credentials
         self._thread_credentials = Credentials(credentials.folder)  # used only by the polling thread
         self._endpoints = endpoints
@@ -53,6 +56,8 @@ class CertificateRenewer:
         self._fleet = fleet or Fleet()
         self._last_news: object = None
         self._life = credentials.life
+        self._left_s_max = left_s_max
+        self._renewed_life: Lifetime | None = None
 
     async def run(self) -> None:
         """Poll the nodes for CA changes, and renew the certificate when it is due, until cancelled."""
@@ -71,13 +76,14 @@ class CertificateRenewer:
                     self._life.lasts_s / POLLS_PER_LIFETIME - POLL_S_MAX,
                 )
                 # Renew at the last poll before the target time: the next one could come after the warning.
-                is_due = self._life.passed(time.time()) > max(
+                is_due = self._lasts_too_long() or self._life.passed(time.time()) > max(
                     renew_at - 2 / POLLS_PER_LIFETIME, RENEWED_AT[0]
                 )
                 if await trio.to_thread.run_sync(
                     self._poll, list(self._endpoints()), is_due, abandon_on_cancel=True
                 ):
                     renew_at, self._life = self._rng.uniform(*RENEWED_AT), self._credentials.life
+                    self._renewed_life = self._life
                     self._log.info(
                         "identity.renewed",
                         who=self._credentials.identity.short,
@@ -90,6 +96,9 @@ class CertificateRenewer:
             except (JournalError, OSError) as error:
                 self._log_failure(error)
                 pause_s, failures = doubled_s(INITIAL_DELAY_S, failures, DELAY_S_MAX), failures + 1
+
+    def _lasts_too_long(self) -> bool:
+        return self._life != self._renewed_life and self._life.ends_at - time.time() > self._left_s_max
 
     async def _sleep(self, about_s: float) -> None:
         """Sleep for 50 to 100 % of ``about_s``, or until the ``news`` callback signals a CA change."""

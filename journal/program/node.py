@@ -377,7 +377,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             tasks.append(partial(_stop_when_replaceable, node, others, log, is_replaceable))
         tasks.append(partial(_log_why_leaderless, node, log))
         if access is not None:
-            tasks.append(keeper_of(node, access, log).run)
+            tasks.append(keeper_of(node, access, options.certificate_life, log).run)
             tasks.append(partial(keep_valid, access.credentials, options.certificate_life, log))
             tasks.append(partial(record_issued, node, access, origin, log))
             tasks.append(partial(escrow_keys, node, access, log))
@@ -388,7 +388,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         tasks.append(free_cycles)
         sys.setswitchinterval(THREAD_SWITCH_S)
         must_reopen, stop_requested = trio.Event(), trio.Event()
-        tasks.append(partial(_stop_to_shorten_manifest, node, storage, log, must_reopen))
+        tasks.append(partial(_stop_to_shorten_manifest, node, server, storage, log, must_reopen))
         try:
             await run_served(node, server, log, tasks, stop_requested)
         except DiskFull:
@@ -413,7 +413,7 @@ class _Reopen(Exception):
 
 
 async def _stop_to_shorten_manifest(
-    node: Node, storage: LevelDBStorage, log: FilteringBoundLogger, must_reopen: trio.Event
+    node: Node, server: Server, storage: LevelDBStorage, log: FilteringBoundLogger, must_reopen: trio.Event
 ) -> None:
     """Restart the node when LevelDB's manifest is too large. It grows until the database is reopened."""
     at_start = await storage.aside(storage.manifest_bytes)
@@ -423,6 +423,11 @@ async def _stop_to_shorten_manifest(
         await trio.sleep(MANIFEST_LOOK_S)
     log.info("storage.reopening", manifest_bytes=size)
     must_reopen.set()
+    await _stop_gracefully(node, server)
+
+
+async def _stop_gracefully(node: Node, server: Server) -> None:
+    await bridge.host().run(server.prepare_to_stop)
     node.stop()
 
 
@@ -511,7 +516,7 @@ async def run_served(
                 async for number in signals:
                     log.info("node.signal", signal=signal.Signals(number).name)
                     stop_requested.set()
-                    node.stop()
+                    await _stop_gracefully(node, server)
 
             nursery.start_soon(stop_on_signal)
             for task in beside:

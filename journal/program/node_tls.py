@@ -70,8 +70,9 @@ def life_of(access: Access | None) -> Lifetime | None:
         return None
 
 
-def keeper_of(node: Node, access: Access, log: FilteringBoundLogger) -> CertificateRenewer:
-    """Return the renewer of a node's own certificate, which also renews at once after a CA rotation."""
+def keeper_of(node: Node, access: Access, life: timedelta, log: FilteringBoundLogger) -> CertificateRenewer:
+    """Return the renewer of a node's own certificate. It renews at once after a CA rotation, and if far more
+    than ``life`` is left: the node signed that one itself, while its clock was fast."""
 
     def endpoints() -> list[str]:
         """Return the other voters, which may have keys that this node lacks; if none, all members."""
@@ -79,7 +80,13 @@ def keeper_of(node: Node, access: Access, log: FilteringBoundLogger) -> Certific
         others = [member for member in members if member.voter and member.node != node.config.node]
         return [member.endpoint for member in others or members]
 
-    return CertificateRenewer(access.credentials, endpoints, log, news=lambda: node.space.get(AUTHORITIES))
+    return CertificateRenewer(
+        access.credentials,
+        endpoints,
+        log,
+        news=lambda: node.space.get(AUTHORITIES),
+        left_s_max=2 * life.total_seconds(),  # the most that is issued while the journal's time is in doubt
+    )
 
 
 async def keep_valid(credentials: Credentials, life: timedelta, log: FilteringBoundLogger) -> None:

@@ -12,8 +12,9 @@ from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.errors import Error
 from journal.rpc.etcd.kv import Kv
 from journal.rpc.etcd.leases import Leases
-from journal.rpc.etcd.locks import Contender, GivenUp
+from journal.rpc.etcd.locks import Contender
 from journal.rpc.etcd.members import Members
+from journal.rpc.etcd.waiters import Waiters
 from journal.rpc.etcd.watch import Watches
 from journal.rpc.methods import Method
 from journal.rpc.pb import etcd_election_pb2, etcd_lock_pb2, etcd_pb2
@@ -94,7 +95,7 @@ class Api:
             "Election/Observe": self._observe,
         }
         self._open_streams = 0
-        self.given_up = GivenUp()
+        self.waiters = Waiters()
         assert {*self._unary, *self._streams, *_OF_CONTENDERS} == METHODS.keys()
 
     def serving(self, path: str, metadata: Mapping[str, str]) -> MethodHandler | None:
@@ -125,6 +126,9 @@ class Api:
                 await self._streams[name](conversation, needs_leader)
             finally:
                 self._open_streams -= 1
+
+    async def prepare_to_stop(self) -> None:
+        await self.waiters.dismiss()
 
     async def _observe(self, conversation: BidiStream, needs_leader: bool) -> None:
         await Contender(self, needs_leader, conversation.caller).observe(conversation)

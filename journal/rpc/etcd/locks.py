@@ -19,6 +19,7 @@ from journal.rpc.errors import Status
 from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.doubts import WHEN_IN_DOUBT
 from journal.rpc.etcd.errors import Error
+from journal.rpc.etcd.waiters import Waiters
 from journal.rpc.pb import etcd_election_pb2 as election_pb
 from journal.rpc.pb import etcd_lock_pb2 as lock_pb
 from journal.rpc.pb import etcd_pb2 as pb
@@ -28,34 +29,13 @@ from journal.security.policy import Caller
 DEFAULT_TTL_S: Final = 60
 RETRY_S: Final = 0.2
 """The pause after a call that found no leader."""
-GIVEN_UP_KEYS_MAX, GIVEN_UP_VERSIONS_MAX = 1_024, 256
-
-
-class GivenUp:
-    """Which versions of a key were put by this node's calls that have given up. If all were, no call holds
-    the lock through it. Only the keys of repeated calls stay here, and the oldest are forgotten."""
-
-    def __init__(self) -> None:
-        self._versions: dict[tuple[bytes, int], set[int]] = {}
-
-    def add(self, own: pb.KeyValue) -> int:
-        """Add the version ``own``. Return the highest one that is given up if all before it are, else 0."""
-        versions = self._versions.setdefault((own.key, own.create_revision), set())
-        if len(self._versions) > GIVEN_UP_KEYS_MAX:
-            del self._versions[next(iter(self._versions))]
-        if own.version <= GIVEN_UP_VERSIONS_MAX:
-            versions.add(own.version)
-        return len(versions) if len(versions) == max(versions, default=0) else 0
-
-    def forget(self, own: pb.KeyValue) -> None:
-        self._versions.pop((own.key, own.create_revision), None)
 
 
 class Services(Protocol):
     """The other services of this node: ``api.Api``."""
 
     backend: Backend
-    given_up: GivenUp
+    waiters: Waiters
 
     async def call(self, name: str, needs_leader: bool, request: Any, caller: Caller) -> Any: ...
 
@@ -70,7 +50,8 @@ class Contender:
         self._needs_leader, self._caller = needs_leader, caller
 
     async def lock(self, request: lock_pb.LockRequest) -> lock_pb.LockResponse:
-        header, own = await self._acquire(request.name, request.lease, None, "mutex")
+        async with self._api.waiters.waiting():
+            header, own = await self._acquire(request.name, request.lease, None, "mutex")
         return lock_pb.LockResponse(header=header, key=own.key)
 
     async def unlock(self, request: lock_pb.UnlockRequest) -> lock_pb.UnlockResponse:
@@ -78,7 +59,8 @@ class Contender:
         return lock_pb.UnlockResponse(header=deleted.header)
 
     async def campaign(self, request: election_pb.CampaignRequest) -> election_pb.CampaignResponse:
-        header, own = await self._acquire(request.name, request.lease, request.value, "election")
+        async with self._api.waiters.waiting():
+            header, own = await self._acquire(request.name, request.lease, request.value, "election")
         leader = election_pb.LeaderKey(
             name=request.name, key=own.key, rev=own.create_revision, lease=own.lease
         )
@@ -158,18 +140,23 @@ class Contender:
             own, holder = _own_and_holder(response)
             return (response.header if own == holder else await self._wait(name, own, kind)), own
         except BaseException:
-            leaving = self._edge.loop.create_task(self._leave(name, joining))
-            _LEAVING.add(leaving)
-            leaving.add_done_callback(_LEAVING.discard)
+            self._api.waiters.leave(self._leave(joining))
             raise
 
     async def _wait(self, name: bytes, own: pb.KeyValue, kind: str) -> pb.ResponseHeader:
-        """Return the header of a read that found the key ``own``, and no older one."""
+        """Return the header of a call that found the key ``own``, and no older one. If a later call has put
+        the key meanwhile, put it once more, or that one would delete it if it gave up."""
         ahead = _first(name, pb.RangeRequest.DESCEND, keys_only=True)
         ahead.max_create_revision = own.create_revision - 1
         look = _if_created(own.key, own.create_revision, pb.RequestOp(request_range=ahead))
+        look.success.add(request_range=pb.RangeRequest(key=own.key, keys_only=True))
         while (found := await self._call_patiently("KV/Txn", look)).succeeded:
             if not (before := found.responses[0].response_range.kvs):
+                if found.responses[1].response_range.kvs[0].mod_revision != own.mod_revision:
+                    put = pb.PutRequest(key=own.key, ignore_value=True, lease=own.lease)
+                    claim = _if_created(own.key, own.create_revision, pb.RequestOp(request_put=put))
+                    if not (found := await self._call_patiently("KV/Txn", claim)).succeeded:
+                        break
                 header: pb.ResponseHeader = found.header
                 return header
             watched = (pb.WatchCreateRequest(key=key, filters=["NOPUT"]) for key in (before[0].key, own.key))
@@ -177,29 +164,17 @@ class Contender:
                 await anext(deletions, None)
         raise CallFailed(Status.UNKNOWN, f"{kind}: session is expired")
 
-    async def _leave(self, name: bytes, joining: Awaitable[pb.TxnResponse]) -> None:
+    async def _leave(self, joining: Awaitable[pb.TxnResponse]) -> None:
         """Delete the key that ``joining`` put, however long the cluster has no leader, unless it has been put
-        again since. If a call that has not given up put it before, that one may be granted the lock through
-        it, so it is deleted only while an older key exists."""
+        again since. It also stays if it held the lock already, through a call that may not have given up."""
         with suppress(CallFailed):
             own, holder = _own_and_holder(await joining)
-            self._needs_leader = False
-            if version := self._api.given_up.add(own):
-                unused = _if_created(own.key, own.create_revision, _delete(own.key))
+            self._needs_leader, given_up = False, self._api.waiters.given_up
+            unused = _if_created(own.key, own.create_revision, _delete(own.key))
+            if version := given_up.add(own) or (own != holder and own.version):
                 unused.compare.add(key=own.key, target="VERSION", version=version)
                 if (await self._call_patiently("KV/Txn", unused)).succeeded:
-                    self._api.given_up.forget(own)
-                return
-            unchanged = pb.Compare(key=own.key, target="MOD", mod_revision=own.mod_revision)
-            leave = pb.TxnRequest(compare=[unchanged], success=[_delete(own.key)])
-            oldest = pb.RequestOp(request_range=_first(name, pb.RangeRequest.ASCEND, keys_only=True))
-            while holder.create_revision < own.create_revision:
-                guarded = _if_created(holder.key, holder.create_revision, pb.RequestOp(request_txn=leave))
-                guarded.failure.append(oldest)
-                response = await self._call_patiently("KV/Txn", guarded)
-                if response.succeeded or not response.responses[0].response_range.kvs:
-                    return
-                holder = response.responses[0].response_range.kvs[0]
+                    given_up.forget(own)
 
     # -- the other services -----------------------------------------------------------------------
 
@@ -239,8 +214,6 @@ class Contender:
 
 
 _OVERLOADED: Final = Error.TOO_MANY_REQUESTS.failure().text
-_LEAVING: Final[set[asyncio.Task[None]]] = set()
-"""Tasks that outlive their calls. asyncio itself refers to a task only weakly."""
 
 
 class _WatchStream:

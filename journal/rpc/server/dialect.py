@@ -49,6 +49,9 @@ class Dialect(Protocol):
     def oversized(self, head: Request, why: str) -> Reply:
         """Return the response to a request whose body exceeds ``body_bytes_max``."""
 
+    async def prepare_to_stop(self) -> None:
+        """End the calls that must write something as they end. The node still runs, and waits for this."""
+
 
 class Http1:
     """A node's HTTP/1.1 connections, as for etcd's JSON gateway. ``run`` serves them."""

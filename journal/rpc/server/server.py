@@ -211,6 +211,11 @@ class Server:
         if self._dispatcher is not None:
             self._dispatcher.disconnect(chosen, error)
 
+    async def prepare_to_stop(self) -> None:
+        """Do what needs a running node before a graceful stop, within seconds."""
+        if self._http1 is not None:
+            await self._http1.dialect.prepare_to_stop()
+
     async def aclose(self) -> None:
         """End all calls with ``Unavailable``, and the transport's streams too. Idempotent."""
         if self._revocations is not None:

@@ -1,7 +1,7 @@
 """Certificates that are signed on a node's disk, by a clock that is wrong."""
 
 import time
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -11,6 +11,7 @@ from journal.security.authority import LIFE, Authority, new_key, new_serial, wri
 from journal.security.credentials import Credentials, host_name_of
 from journal.security.identity import Role, identity
 from journal.security.lifetime import DAY_S
+from journal.security.registrar import Registrar
 from synod.admin.enrolment import make_authority
 from synod.local.identities import provide
 from tests.journal.security.identities import handshake_in_memory, made
@@ -74,6 +75,30 @@ def test_local_cluster_has_valid_certificates_after_a_start_with_a_wrong_clock(t
         provide(tmp_path / "node-1", identity("prod", Role.NODE, "1"))
         provide(tmp_path / "agent", identity("prod", Role.AGENT, "a"))
     assert connects(Credentials(tmp_path / "node-1"), Credentials(tmp_path / "agent"))
+
+
+async def test_certificate_from_a_fast_clock_is_renewed_once_when_the_clock_is_right(
+    tmp_path, set_clock, monkeypatch, autojump_clock
+):
+    def refresh(_credentials, _endpoints, *, is_due):
+        polls.append(is_due)
+        if is_due:  # by a peer that issues longer ones than this node
+            Registrar(folder, 3 * LIFE).write(access.credentials.identity, (), folder)
+        return is_due
+
+    found(tmp_path)
+    set_clock(5 * YEAR_S)
+    folder, polls = tmp_path / "node", []
+    access = node_tls.node_access(folder, "", cluster="prod", node=1)
+    set_clock(0)
+    monkeypatch.setattr("journal.client.cert_renewal.refresh", refresh)
+    monkeypatch.setattr(
+        "trio.to_thread.run_sync", AsyncMock(side_effect=lambda call, *args, **_: call(*args))
+    )
+    with trio.move_on_after(600):
+        await node_tls.keeper_of(Mock(newest_members=[]), access, LIFE, Mock()).run()
+    assert polls[0] and len(polls) > 2 and not any(polls[1:])
+    assert Credentials(folder).expires_at < time.time() + YEAR_S
 
 
 def test_ca_from_a_fast_clock_is_valid_at_once(tmp_path):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import signal
 import socket
 import subprocess
 import threading
@@ -16,7 +17,7 @@ from journal import sync
 from journal.model import lease_pause
 from journal.node.lease import pause
 from journal.offers import Delete, LeaseGrant, Put
-from journal.rpc.etcd import locks, watch
+from journal.rpc.etcd import locks, waiters, watch
 from journal.rpc.etcd.errors import Error
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.pb.etcd_election_pb2 import CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest
@@ -190,6 +191,21 @@ def test_a_call_that_fails_without_a_quorum_leaves_no_key(servers, name, kind):
     until(lambda: not queue(leader, name), ignoring=(grpc.RpcError,))
 
 
+@pytest.mark.parametrize("leader", [1, 2])
+def test_a_node_that_stops_takes_its_waiters_out_of_the_line(servers, name, leader):
+    _etcd, (other, stopping, _third), cluster = servers
+    with sync.connect(cluster.endpoints) as journal:
+        journal.transfer_leadership(NodeId(leader))
+    until(lambda: stopping.put(b"up"), ignoring=(grpc.RpcError,))
+    held = stopping(LockRequest(name=name, lease=grant(other)))
+    calls = [queued(stopping, kind(name=name, lease=grant(other))) for kind in (LockRequest, CampaignRequest)]
+    cluster.kill_node(2, signal.SIGTERM)
+    cluster.start_node(2)
+    cluster.wait_ready(DEADLINE_S)
+    assert [call.exception().code() for call in calls] == [grpc.StatusCode.UNAVAILABLE] * 2
+    assert queue(other, name) == [held.key]
+
+
 def test_a_waiter_keeps_its_place_when_the_leader_dies(servers, name):
     _etcd, (follower, *_others), cluster = servers
     with sync.connect(cluster.endpoints) as journal:
@@ -231,8 +247,8 @@ def test_a_waiter_fails_as_soon_as_its_lease_ends(node, kind, word):
 
 @on_a_node
 def test_cancelling_a_call_does_not_delete_the_key_of_its_repetition(node, monkeypatch):
-    async def leave(self, name, joining):
-        await original(self, name, joining)
+    async def leave(self, joining):
+        await original(self, joining)
         left.append(True)
 
     etcd, original, left = node.etcd, locks.Contender._leave, []
@@ -249,12 +265,14 @@ def test_cancelling_a_call_does_not_delete_the_key_of_its_repetition(node, monke
 @pytest.mark.parametrize("waiters_ahead", [0, 1])
 @on_a_node
 def test_a_late_call_leaves_only_if_its_key_has_not_become_the_holder(node, monkeypatch, waiters_ahead):
-    async def leave(self, name, joining):
+    async def leave(self, joining):
+        is_leaving.set()
         await asyncio.to_thread(is_unlocked.wait, DEADLINE_S)
-        await original(self, name, joining)
+        await original(self, joining)
         left.append(True)
 
-    etcd, original, left, is_unlocked = node.etcd, locks.Contender._leave, [], threading.Event()
+    etcd, original, left = node.etcd, locks.Contender._leave, []
+    is_leaving, is_unlocked = threading.Event(), threading.Event()
     monkeypatch.setattr(locks.Contender, "_leave", leave)
     held = etcd(LockRequest(name=b"l"))
     ahead = [queued(etcd, LockRequest(name=b"l", lease=grant(etcd))) for _ in range(waiters_ahead)]
@@ -262,7 +280,7 @@ def test_a_late_call_leaves_only_if_its_key_has_not_become_the_holder(node, monk
     waiting, late = queued(etcd, request), etcd.begin(request)
     until(lambda: etcd(pb.RangeRequest(key=b"l/%x" % request.lease)).kvs[0].version == 2)
     late.cancel()
-    until(lambda: locks._LEAVING)
+    until(is_leaving.is_set)
     etcd(UnlockRequest(key=held.key))
     holder = [*ahead, waiting][0].result().key
     is_unlocked.set()
@@ -270,12 +288,18 @@ def test_a_late_call_leaves_only_if_its_key_has_not_become_the_holder(node, monk
     assert queue(etcd, b"l") == [holder]
 
 
+@pytest.mark.parametrize("is_at_two_nodes", [False, True])
 @on_a_node
-def test_repeated_calls_that_all_gave_up_leave_even_if_their_key_has_become_the_holder(node, monkeypatch):
-    async def leave(self, name, joining):
+def test_repeated_calls_that_all_gave_up_leave_even_if_their_key_has_become_the_holder(
+    node, monkeypatch, is_at_two_nodes
+):
+    async def leave(self, joining):
         leaving.append(True)
         await asyncio.to_thread(is_unlocked.wait, DEADLINE_S)
-        await original(self, name, joining)
+        await joining
+        if is_at_two_nodes:
+            self._api.waiters.given_up = waiters.GivenUp()
+        await original(self, joining)
 
     etcd, original, leaving, is_unlocked = node.etcd, locks.Contender._leave, [], threading.Event()
     monkeypatch.setattr(locks.Contender, "_leave", leave)
