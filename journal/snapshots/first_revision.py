@@ -5,7 +5,7 @@ revision is the time of the restore, at a rate that no journal sustains. Three t
 lowering it:
 
 * A backup of a restored history shows when that began by its revision, even if that time is still to come.
-* The caller passes the time of the last restore that its machine knows of.
+* The caller passes the time of the last restore that it knows of.
 * A clock that is behind the backup's own time is refused (``clock_problem``).
 
 Version 1.0 counted that time from 1970, which gives 15 digits. This version counts from ``EPOCH_S``, unless a
@@ -25,6 +25,8 @@ EPOCH_S, REVISION_EXACT_BELOW = 1_700_000_000, 10**14
 FIRST_REVISION_MAX = 2**53 - 10**14
 """JSON readers keep only 53 bits of a number, and the history needs room to grow."""
 CLOCK_SLACK_S = 300
+CLOCKS_APART_S = 2 * CLOCK_SLACK_S
+"""How far two clocks may differ that both count as right."""
 
 
 def clock_problem(header: Header, now: float) -> str:
@@ -39,13 +41,33 @@ def clock_problem(header: Header, now: float) -> str:
 
 def restore_time(header: Header, known_s: int, now: float) -> int:
     """Return the Unix time that a restore counts as its own. That is ``now``, unless the backup's revision or
-    ``known_s``, the time of an earlier restore, is ahead of the clock."""
-    now_s, saved_s, reached_s = int(now), header.time_ms // 1000, time_of(header.revision)
-    if EPOCH_S <= saved_s <= now_s:
-        since_backup_s = now_s - saved_s  # a history that is ahead of the clock stays as far ahead
-    else:
-        since_backup_s = MARGIN_S if now_s < max(saved_s, reached_s) else 0
-    return max(now_s, reached_s + max(since_backup_s, 1), known_s + (MARGIN_S if now_s < known_s else 1))
+    ``known_s``, the time of an earlier restore, is ahead of the clock.
+
+    A restore that begins ahead of the clocks is above later ones that know nothing of it. So ``MARGIN_S`` is
+    only for a clock that cannot be right.
+    """
+    now_s = int(now)
+    return max(now_s, _after_backup(header, now_s), _after_known(known_s, now_s))
+
+
+def _after_backup(header: Header, now_s: int) -> int:
+    saved_s, reached_s = header.time_ms // 1000, time_of(header.revision)
+    if not EPOCH_S <= saved_s <= now_s + CLOCK_SLACK_S:
+        return reached_s + (MARGIN_S if now_s < max(saved_s, reached_s) else 1)
+    since_backup_s = now_s - saved_s  # a history that is ahead of the clock stays as far ahead
+    if reached_s > saved_s + CLOCKS_APART_S:  # it may have gone on for longer than this clock shows
+        since_backup_s += CLOCKS_APART_S
+    return reached_s + max(since_backup_s, 1)
+
+
+def _after_known(known_s: int, now_s: int) -> int:
+    if known_s <= now_s:
+        return known_s + 1
+    if (
+        known_s <= now_s + CLOCKS_APART_S + CLOCK_SLACK_S
+    ):  # by a clock that is a little ahead, or by this rule
+        return max(known_s + 1, now_s + CLOCKS_APART_S)
+    return known_s + MARGIN_S
 
 
 def first_revision(header: Header, at_s: int, *, counts_from_1970: bool) -> int:

@@ -78,10 +78,8 @@ def restore(
             _finish(folder, manager)
         return
     if not exists(file):
-        beside = sorted(file.parent.glob("*.synod"), key=lambda each: each.stat().st_mtime)
-        raise MachineError(
-            f"there is no file {file}", "".join(f"The newest beside it is {it}" for it in beside[-1:])
-        )
+        newest = backups.newest_in(file.parent)
+        raise MachineError(f"there is no file {file}", f"The newest beside it is {newest}" if newest else "")
     backup = restoring.read_backup(file)
     if not force:
         require_clock(backup.header, "--force")
@@ -101,7 +99,8 @@ def restore(
         else:
             keys = keys_dir or folder.identity("node")
             unknown = UnknownTasks(unknown_tasks.upper())
-            beginning = restoring.restore_node(folder, manager, backup, keys, unknown, lock_ttl_s)
+            reached = max((each.revision for each in nodes), default=0)
+            beginning = restoring.restore_node(folder, manager, backup, keys, unknown, lock_ttl_s, reached)
             say(f"restored revision {backup.header.revision} from {file}")
             if beginning.pause_s:
                 say(beginning.describe_pause())

@@ -246,7 +246,9 @@ def restore(
                 is_one_of_several=cluster is not None,
             )
         if above and has_data:
-            restores.note_first_revision(header.cluster, name, beginning.revision)
+            restores.note_first_revision(
+                header.cluster, name, beginning.revision, None if from_folders else file
+            )
         return header
 
     salvage: Salvage | None = None
@@ -297,7 +299,7 @@ def _revisions_skipped(file: Path, header: Header, revision: int, least: int | N
     """Return how far above ``revision`` a restored history begins. ``least`` is from --raise-revision."""
     if least == 0:
         return 0
-    earlier = restores.last_first_revision(header.cluster)
+    earlier = restores.last_first_revision(header.cluster, file)
     first = next_revision(header, time.time(), earlier, is_from_1_0=is_from_1_0(file))
     return max(first - revision, least or 0)
 

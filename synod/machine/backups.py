@@ -29,7 +29,15 @@ SPARE_BYTES = 512 << 20
 
 def saved(folder: MachineFolder, machine: Machine) -> list[Path]:
     """Return this machine's backups, the newest last."""
-    return sorted(_place(folder, machine).glob(_pattern(machine)))
+    age = _by_age(machine)
+    return sorted(_place(folder, machine).glob(_pattern(machine)), key=lambda file: age(file.name))
+
+
+def newest_in(place: Path) -> Path | None:
+    """Return the backup in ``place`` that was written last. One from the future counts as the oldest."""
+    future = time.time() + FUTURE_MIN_S
+    times = {file: file.stat().st_mtime for file in place.glob("*.synod") if exists(file)}
+    return max(times, key=lambda file: (times[file] <= future, times[file]), default=None)
 
 
 def _pattern(machine: Machine) -> str:
@@ -43,17 +51,12 @@ def _by_age(machine: Machine) -> Callable[[str], tuple[bool, str]]:
     return lambda name: (name <= future, name)
 
 
-def _oldest_first(folder: MachineFolder, machine: Machine) -> list[Path]:
-    age = _by_age(machine)
-    return sorted(saved(folder, machine), key=lambda file: age(file.name))
-
-
 def _name(machine: Machine, now: float) -> str:
     return time.strftime(f"{machine.name}-%Y%m%dT%H%M%SZ.synod", time.gmtime(now))
 
 
 def is_due(folder: MachineFolder, machine: Machine) -> bool:
-    files = _oldest_first(folder, machine)
+    files = saved(folder, machine)
     return not files or not 0 <= time.time() - files[-1].stat().st_mtime < machine.backup_every_s
 
 
@@ -120,7 +123,7 @@ def _back_up(folder: MachineFolder) -> Path:
     try:
         roster.on_journal(folder, run)
     finally:  # also if a copy failed: that may go on for long
-        others = [each for each in _oldest_first(folder, machine) if each != file] if exists(file) else []
+        others = [each for each in saved(folder, machine) if each != file] if exists(file) else []
         for old in others[: max(len(others) + 1 - machine.backups_kept, 0)]:
             old.unlink()
     return file

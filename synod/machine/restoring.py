@@ -169,10 +169,15 @@ def restore_node(
     keys_dir: Path,
     unknown_tasks: UnknownTasks,
     lock_ttl_s: float | None = None,
+    reached: int = 0,
 ) -> restores.Beginning:
-    """Make this machine the only node of a new history with the content of a backup. It is not started."""
+    """Make this machine the only node of a new history with the content of a backup. It is not started.
+
+    ``reached``: the highest revision of the old nodes that still answer.
+    """
     machine, home, own_keys = folder.read(), folder.path / "node", folder.identity("node")
-    beginning, earlier = restores.Beginning(), restores.last_first_revision(machine.cluster)
+    beginning = restores.Beginning()
+    earlier = max(reached, restores.last_first_revision(machine.cluster, backup.file))
 
     def check(space: Space) -> None:
         nonlocal beginning
@@ -201,7 +206,7 @@ def restore_node(
             puts={keys.succession(machine.cluster): word.pack()},
         )
     )
-    restores.note_first_revision(machine.cluster, machine.cluster, beginning.revision)
+    restores.note_first_revision(machine.cluster, machine.cluster, beginning.revision, backup.file)
     machine = _give_up_node(folder, manager)
     if not machine.roles and not keys_dir.resolve().is_relative_to(own_keys.resolve()):
         shutil.rmtree(own_keys, ignore_errors=True)  # of an attempt with other keys

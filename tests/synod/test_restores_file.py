@@ -28,3 +28,13 @@ def test_user_without_a_home_leaves_nothing_in_the_current_directory(
     monkeypatch.setattr(os.path, "expanduser", str)  # as it is without HOME and an entry in /etc/passwd
     note_first_revision("old", "new", 9)
     assert not any(tmp_path.iterdir()) and last_first_revision("old") == 0
+
+
+@pytest.mark.parametrize(("mode", "known"), [(0o755, 9), (0o1777, 0)])
+def test_another_machine_learns_of_a_restore_from_the_backups_directory_unless_anybody_may_write_there(
+    mode: int, known: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tmp_path.chmod(mode)
+    note_first_revision("old", "new", 9, tmp_path / "monday.synod")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "another"))
+    assert last_first_revision("old", tmp_path / "sunday.synod") == known

@@ -83,6 +83,7 @@ def test_backups_are_taken_and_deleted_in_order_whatever_the_clock_said(tmp_path
         backups.back_up(folder)
         assert not backups.is_due(folder, machine)
         assert set(backups.saved(folder, machine)) == set(taken[-2:])
+        assert backups.saved(folder, machine)[-1] == backups.newest_in(tmp_path / "b") == taken[-1]
 
 
 def test_a_copy_that_is_named_after_the_future_is_deleted_before_the_newest(monkeypatch):

@@ -31,6 +31,28 @@ def test_a_history_that_a_fast_clock_restored_is_restored_higher_each_time_on_an
     assert ahead.revision < first == second - 3 * REVISIONS_A_SECOND
 
 
+@pytest.mark.parametrize("behind_s", [1, 5, 100, 300])
+@pytest.mark.parametrize("saved_after_s", [0, 3, 200])
+def test_a_clock_a_little_behind_the_backup_begins_no_higher_than_a_right_one(behind_s, saved_after_s):
+    recent = backup(next_revision(backup(7), NOW - saved_after_s) + 50, saved_s=NOW)
+    assert recent.revision < next_revision(recent, NOW - behind_s) < next_revision(recent, NOW + 2)
+
+
+@pytest.mark.parametrize("behind_s", [5, 300, 600])
+def test_a_clock_a_little_behind_a_known_restore_begins_above_it_and_at_most_ten_minutes_ahead(behind_s):
+    known = next_revision(backup(7, NOW - DAY), NOW)
+    for _ in range(3):
+        first = next_revision(backup(7, NOW - DAY), NOW - behind_s, known)
+        assert known < first < next_revision(backup(7), NOW - behind_s + 605)
+        known = first
+
+
+def test_a_history_from_a_fast_clock_has_room_to_grow_if_the_restoring_clock_is_a_little_behind():
+    ahead = backup(next_revision(backup(7), NOW + DAY), saved_s=NOW)
+    first, second = (next_revision(ahead, NOW - behind_s) for behind_s in (300, 297))
+    assert ahead.revision + 300 * REVISIONS_A_SECOND <= first < second
+
+
 def test_a_backup_with_a_time_of_1970_does_not_move_the_beginning():
     assert next_revision(backup(7, saved_s=5), NOW) == next_revision(backup(7), NOW)
 

@@ -103,7 +103,10 @@ def test_the_same_commands_on_several_machines_raise_the_fencing_token_each_time
     monkeypatch.setattr("synod.cli.restore_options.time", SimpleNamespace(time=lambda: time.time() - 3_600))
     behind = ("snapshot", "restore", file, "--dir", str(tmp_path / "behind"))
     assert "Set the clock" in synod(*behind).err
-    assert synod(*behind, "--raise-revision", "1", "--json").json["begins_at"] > tokens[1]
+    ahead = synod(*behind, "--raise-revision", str(9 * 10**13), "--json").json["begins_at"]
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "machine-3"))
+    elsewhere = ("snapshot", "restore", file, "--dir", str(tmp_path / "elsewhere"))
+    assert synod(*elsewhere, "--raise-revision", "1", "--json").json["begins_at"] > ahead > tokens[1]
 
 
 @pytest.mark.slow

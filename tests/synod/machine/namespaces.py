@@ -14,7 +14,11 @@ from tests.synod.cli.conftest import Done
 
 PYTHON = Path(sys.executable).resolve()
 FIRST_IN_PATH = "/run/bin"
-ENVIRONMENT = {"PATH": f"{FIRST_IN_PATH}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "PYTHON": str(PYTHON)}
+ENVIRONMENT = {
+    "PATH": f"{FIRST_IN_PATH}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "PYTHON": str(PYTHON),
+    "XDG_STATE_HOME": "/var/lib/state",  # root's home is the real one
+}
 
 BOOT = """
 set -e

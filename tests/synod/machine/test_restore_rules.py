@@ -125,6 +125,18 @@ def test_a_restore_counts_from_1970_if_a_history_that_the_machine_followed_may_h
     assert len(str(restored(server))) == digits
 
 
+def test_a_restore_begins_above_an_old_node_that_answers_and_one_that_is_noted_beside_the_backup(
+    server: MachineFolder, backup: restoring.Backup, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reached, machine = int(time.time() + 86_400 - EPOCH_S) * REVISIONS_A_SECOND, server.read()
+    restoring.restore_node(server, Mock(), backup, server.identity("node"), UnknownTasks.KEEP, None, reached)
+    first = restored(server)
+    server.write(machine)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "another"))
+    restore(server, backup)
+    assert reached < first < restored(server)
+
+
 def test_a_mark_is_new_and_later_whatever_the_clock(backup: restoring.Backup) -> None:
     assert next_mark(backup.header, "", 5.0) != next_mark(backup.header, "", 5.0)
     assert next_mark(backup.header, LATE, 5.0) > LATE
