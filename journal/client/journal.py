@@ -451,7 +451,14 @@ class Journal:
         lease expires (a program that restarts soon may want that).
         """
         with unfenced():
-            lease = await grant(self._router, self._nursery, self.offer, ttl_s, self._timeout(timeout_s))
+            lease = await grant(
+                self._router,
+                self._nursery,
+                self.offer,
+                ttl_s,
+                self._timeout(timeout_s),
+                cancel_on_loss=cancel_on_loss,
+            )
         with Background(self._nursery) as start_soon:
             start_soon(lease.keep, cancel_on_loss)
             if cancel_on_loss:

@@ -2,8 +2,8 @@
 
 A held lease is in one of three states. Only the last is confirmed by the journal:
 
-* *sure*: the last successful keep-alive was sent less than ``SURE_SHARE`` of the TTL ago. The leader
-  restarted its timer after that, so the lease lives at least until ``sure_until``.
+* *sure*: the last successful keep-alive was sent less than ``SURE_SHARE`` of the TTL ago, or of
+  ``TERM_S_MAX``. The leader restarted its timer after that, so the lease lives at least until ``sure_until``.
 * *unsure*: no keep-alive has succeeded in that time (say, the journal is unreachable). The lease may
   still be alive, since a new leader gives every lease a full TTL. Work that is unsafe without the lease
   must stop here, by checking ``sure_until`` or by using ``hold_surely``.
@@ -41,6 +41,9 @@ GRANT_ATTEMPTS_MAX = 3
 SURE_SHARE = 0.9
 """The fraction of a lease's TTL that its holder relies on. The rest allows for a faster clock on the leader,
 as while NTP slews it."""
+TERM_S_MAX = 60.0
+"""A holder treats a longer TTL as this one. A cluster that is restored from a backup may know nothing of the
+lease, and then waits only this long before it grants locks (``snapshots.old_leases.PAUSE_MS_MIN``)."""
 
 CANCELLING_LEASES: ContextVar[list[Lease]] = ContextVar("journal.client.leases")
 """The leases whose loss cancels the current task. ``portal.Block`` collects them here, to pass the
@@ -55,7 +58,14 @@ def sure_s(ttl_s: float) -> float:
 class Lease:
     """A lease that this client holds; put keys with ``lease=lease.id``."""
 
-    def __init__(self, router: Router, lease: int, ttl_s: float, nursery: trio.Nursery | None = None) -> None:
+    def __init__(
+        self,
+        router: Router,
+        lease: int,
+        ttl_s: float,
+        nursery: trio.Nursery | None = None,
+        term_s_max: float = TERM_S_MAX,
+    ) -> None:
         self.id = lease
         self.ttl_s = ttl_s
         self.lost = trio.Event()
@@ -67,6 +77,7 @@ class Lease:
         self._cancels_when_unsure = False
         self.scope = trio.CancelScope()
         """Cancelled when the lease is lost; the body of ``journal.lease`` runs in it."""
+        self._term_s = min(ttl_s, term_s_max)
         self._router = router
         self._nursery = nursery
         self._forfeit_reason = ""
@@ -138,7 +149,7 @@ class Lease:
     async def keep_while_asked_for(self) -> None:
         """Send keep-alives while the offer that grants the lease has no verdict, until cancelled. The verdict
         may take longer than the TTL, because other offers in the same batch may wait for a slow disk."""
-        interval = self.ttl_s / KEEP_ALIVES_PER_TTL
+        interval = self._term_s / KEEP_ALIVES_PER_TTL
         while True:
             await trio.sleep(interval)
             with suppress(JournalError):  # includes ``LeaseNotFound``: not granted yet
@@ -146,7 +157,7 @@ class Lease:
 
     async def keep(self, cancel_on_loss: bool) -> None:
         """Send keep-alives until cancelled or the lease is lost."""
-        interval = self.ttl_s / KEEP_ALIVES_PER_TTL
+        interval = self._term_s / KEEP_ALIVES_PER_TTL
         backoff = self._router.backoff()
         delay = self._until_due(interval)
         with self._keep_alive_scope, ExitStack() as at_exit:
@@ -172,12 +183,12 @@ class Lease:
         the TTL. The cap is higher if a busy node asked for a delay and the lease is already in doubt."""
         reconnect_s = self._router.until_move_s() or self._router.stagger_s()
         may_wait_longer = isinstance(error, Deferred) and not self.sure
-        return min(self.ttl_s - interval if may_wait_longer else interval, max(reconnect_s, backoff_s))
+        return min(self._term_s - interval if may_wait_longer else interval, max(reconnect_s, backoff_s))
 
     def _until_due(self, interval: float) -> float:
         """Return the delay before the next renewal. ``interval`` counts from when the last successful one was
         sent, not from now: its response may have been late, or this process paused."""
-        sent_at = self.sure_until - sure_s(self.ttl_s)
+        sent_at = self.sure_until - sure_s(self._term_s)
         return min(interval, max(0.0, sent_at + interval - trio.current_time()))
 
     async def _renew(self, interval: float) -> None:
@@ -192,7 +203,7 @@ class Lease:
         if ttl_ms is None:
             router.fleet.generation = 0
             ttl_ms = await router.at_leader(keep_alive, max(interval, 0.1), is_urgent=True)
-        self.sure_until = sent_at + sure_s(ttl_ms / 1000)
+        self.sure_until = sent_at + sure_s(min(ttl_ms / 1000, self._term_s))
         self._renewed.unpark_all()
         if self._cancels_when_unsure:
             self.scope.deadline = self.sure_until
@@ -219,11 +230,15 @@ async def grant(
     offer: Callable[..., Awaitable[object]],
     ttl_s: float,
     timeout_s: float | None,
+    *,
+    cancel_on_loss: bool,
 ) -> Lease:
     """Grant a new lease through ``Journal.offer``, sending keep-alives while the verdict is pending."""
     ttl_ms = checked_ttl_ms(ttl_s)
+    # An agent's lease guards nothing, and is long so that a large fleet renews seldom.
+    term_s_max = math.inf if router.config.is_quiet and not cancel_on_loss else TERM_S_MAX
     for attempt in range(GRANT_ATTEMPTS_MAX):
-        lease = Lease(router, router.new_lease(), ttl_s, nursery)
+        lease = Lease(router, router.new_lease(), ttl_s, nursery, term_s_max)
         sent_at = trio.current_time()
         try:
             with Background(nursery) as start_soon:
@@ -233,6 +248,6 @@ async def grant(
             if rejected.receipt.reason is not Reason.LEASE or attempt + 1 == GRANT_ATTEMPTS_MAX:
                 raise
         else:
-            lease.sure_until = max(lease.sure_until, sent_at + sure_s(ttl_ms / 1000))
+            lease.sure_until = max(lease.sure_until, sent_at + sure_s(min(ttl_ms / 1000, term_s_max)))
             return lease
     raise AssertionError("unreachable")

@@ -39,11 +39,11 @@ async def lock(
     """Hold the lock ``name`` while the block runs; waiters get it in order of arrival. (``election`` is the
     same; other clients find the holder with ``leader``.)
 
-    If its lease is not renewed for 90 % of ``ttl_s`` (``TTL_S`` is 10), the block is cancelled and
-    ``LeaseLost`` raised, before another client can get the lock. If the lease is revoked or ``held.key``
-    deleted, that happens as soon as this client learns of it. With ``journal.sync`` the block cannot be
-    cancelled: its calls of that client raise ``LeaseLost`` instead, and other work should check
-    ``held.lease.sure``.
+    If its lease is not renewed for 90 % of ``ttl_s`` (``TTL_S`` is 10), or for 54 s if that is less, the
+    block is cancelled and ``LeaseLost`` raised, before another client can get the lock, even from a cluster
+    that was restored from a backup. If the lease is revoked or ``held.key`` deleted, that happens as soon as
+    this client learns of it. With ``journal.sync`` the block cannot be cancelled: its calls of that client
+    raise ``LeaseLost`` instead, and other work should check ``held.lease.sure``.
 
     The block's writes through this client are *fenced*: once the lock is lost or released, the journal
     rejects them, and they raise ``LeaseLost``. So are those of the tasks that it starts and the processes

@@ -10,7 +10,8 @@ from journal.model.etcd import LEASES
 from journal.space.leases import Lease
 
 PAUSE_MS_MIN = 60_000
-"""Covers leases that the backup does not know. It is the TTL of a session of etcd's clients by default."""
+"""Covers leases that the backup does not know. It is the TTL of a session of etcd's clients by default, and
+the longest that Synod's own client relies on a renewal (``client.leases.TERM_S_MAX``)."""
 SESSION_TTL_MS_MAX = 300_000
 """A lease up to this TTL may hold a lock in any form. A longer one counts only if it has a lock's key."""
 

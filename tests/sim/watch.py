@@ -373,7 +373,7 @@ class Watch(Observer):
     def _is_within_ttl(self, lease: Lease) -> bool:
         # Clocks are assumed to run at the same rate, up to this drift.
         spread = self._world.options.clock_rates
-        asked = lease.sure_until - sure_s(lease.ttl_s)
+        asked = lease.sure_until - sure_s(lease._term_s)
         return self._world.now < max(lease.sure_until, asked + lease.ttl_s * (1 - spread) / (1 + spread))
 
     @contextmanager
