@@ -11,7 +11,7 @@ from typing import Final
 from journal.intake.parties import Party
 from journal.types import NodeId
 
-BYTES_PER_S: Final = 1024 * 1024
+BYTES_PER_S: Final = 256 * 1024
 BURST_S: Final = 0.25
 """A party may be ahead of its rate by this much."""
 

@@ -75,6 +75,7 @@ from journal.versions import Record
 
 CACHE_BYTES_MAX: Final = 384 * 1024 * 1024
 """Limit on the bytes of cached keys and records. Python adds about 350 bytes of overhead per record."""
+HUGE_OUTCOME_BYTES: Final = 2 * 1024 * 1024
 LOADED_BYTES_PER_WORK: Final = 4_096
 """Reading this many bytes of a large record from storage costs as much as one put."""
 
@@ -299,10 +300,15 @@ class Space:
         if view is self:
             body = msgpack.packb([not_applied, computed])
             chain = chain_link(self.chain, (before, revision), slot, entry, body)
+            outcome = OUTCOME_HEAD.pack(chain, before, revision) + body
         else:
-            body = yield from packed(not_applied, computed)
-            chain = yield from chain_link_in_steps(self.chain, (before, revision), slot, entry, body)
-        outcome = OUTCOME_HEAD.pack(chain, before, revision) + body
+            parts = yield from packed(not_applied, computed)
+            chain = yield from chain_link_in_steps(self.chain, (before, revision), slot, entry, parts)
+            outcome = b"".join([OUTCOME_HEAD.pack(chain, before, revision), *parts])
+            del parts
+            if len(outcome) > HUGE_OUTCOME_BYTES:
+                self.slots.with_huge_outcomes.append(slot)
+            yield len(outcome) // (8 * VALUE_BYTES)
         self.slots.folded(revision, len(entry))
         changed, moves = view.changed.records, view.changed.moves
         if changed:
@@ -312,7 +318,7 @@ class Space:
         key = number_key(OUTCOME, slot)
         writes.append((key, with_checksum(key, outcome)))
         if view is not self:
-            yield len(body) // (8 * VALUE_BYTES)
+            yield len(outcome) // (8 * VALUE_BYTES)
         if changed:
             yield from self.versions.live.fold(changed, superseded, before, moves.values())
         if changed and self.sizes.by_prefix:

@@ -61,15 +61,16 @@ def chain_link(before: bytes, revisions: tuple[int, int], slot: Slot, entry: byt
 
 
 def chain_link_in_steps(
-    before: bytes, revisions: tuple[int, int], slot: Slot, entry: bytes, decided: bytes
+    before: bytes, revisions: tuple[int, int], slot: Slot, entry: bytes, decided: Sequence[bytes]
 ) -> Steps[bytes]:
-    """Compute the same hash as ``chain_link``, pausing after each megabyte of a very large ``decided``."""
+    """Compute the same hash as ``chain_link``, pausing after each of the parts of ``decided``."""
     link = sha256(OUTCOME_HEAD.pack(before, *revisions))
     link.update(_SLOT_AND_LENGTH.pack(slot, len(entry)))
     link.update(entry)
-    for start in range(0, len(decided), HASH_STEP_BYTES):
-        link.update(memoryview(decided)[start : start + HASH_STEP_BYTES])
-        yield HASH_STEP_BYTES // (8 * VALUE_BYTES)
+    for part in decided:
+        for start in range(0, len(part), HASH_STEP_BYTES):
+            link.update(piece := memoryview(part)[start : start + HASH_STEP_BYTES])
+            yield len(piece) // (8 * VALUE_BYTES)
     return link.digest()
 
 
@@ -109,6 +110,8 @@ class Slots:
         self._cached_after = lru_cache(OLDER_SLOTS_CACHED)(self._after)
         self.chains: deque[bytes] = deque(maxlen=CHAINS_IN_MEMORY)
         """The chains of the last folded slots. Peers' messages ask for them, and an outcome may be huge."""
+        self.with_huge_outcomes: deque[Slot] = deque(maxlen=CHAINS_IN_MEMORY)
+        """The last slots whose outcomes are too large to be read in passing."""
         self._cached_chain = lru_cache(CHAINS_IN_MEMORY)(self._stored_chain)
         self._slots_ahead = 0
         """The slot less the revision, in the last search among the slots that are not indexed in memory."""
@@ -275,12 +278,12 @@ class Slots:
         return max(self._space.compacted, self.base)
 
 
-def packed(not_applied: Sequence[Any], computed: Sequence[Any]) -> Steps[bytes]:
+def packed(not_applied: Sequence[Any], computed: Sequence[Any]) -> Steps[list[bytes]]:
     """Pack the fold's decisions for a slot: the offers not applied, and the mutation results that depend on
-    the state (``computed``). Pauses often, since those can be very large."""
+    the state (``computed``). Pauses often and returns parts, since those can be very large."""
     packer = msgpack.Packer()
     parts = [packer.pack_array_header(2), packer.pack(not_applied), packer.pack_array_header(len(computed))]
     for result in computed:
         parts.append(packer.pack(result))
         yield PLAIN + len(parts[-1]) // (8 * VALUE_BYTES)
-    return b"".join(parts)
+    return parts

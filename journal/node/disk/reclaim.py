@@ -5,7 +5,7 @@ writes trigger merges. A full disk takes no writes, so it would stay full. This 
 worker thread and one piece at a time, so that the node can stop between pieces.
 """
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final
 
@@ -27,6 +27,7 @@ PIECE_BYTES: Final = 64 * MIB
 QUIET_GARBAGE_BYTES: Final = 8 * MIB
 BUSY_GARBAGE_BYTES_MAX: Final = 256 * MIB
 """A busy node lets deleted data fill 1/64 of its disk, up to this, since LevelDB compactions slow writes."""
+BEHIND_POLL_S: Final = 1.0
 RETRY_S: Final = 5.0
 """Delay after a LevelDB compaction that freed little; an open snapshot pins the records that it sees."""
 
@@ -122,18 +123,30 @@ class Reclaimer:
         return sum(self._disk.bytes_in(*key_range) for key_range in ranges)
 
     async def _merge(self, ranges: Iterable[Range], *, is_empty: bool) -> bool:
-        is_done = await merge(self._disk, ranges, is_empty=is_empty)
+        is_done = await merge(self._disk, ranges, is_empty=is_empty, before_piece=self._let_disk_catch_up)
         if not is_done and not self._lacks_room:
             self._log.error("disk.cannot_reclaim", advice="free a little space on this disk")
         self._lacks_room = not is_done
         return is_done
 
+    async def _let_disk_catch_up(self) -> None:
+        """Wait while LevelDB is behind, unless space is low: its own compactions wait for a manual one."""
+        while self._disk.is_behind() and not self._disk_space.is_low:
+            await self._clock.sleep_until(self._clock.now() + BEHIND_POLL_S)
 
-async def merge(disk: Disk, ranges: Iterable[Range], *, is_empty: bool) -> bool:
+
+async def merge(
+    disk: Disk,
+    ranges: Iterable[Range],
+    *,
+    is_empty: bool,
+    before_piece: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+) -> bool:
     """Have LevelDB compact ``ranges``; return False if disk space is short. Raises ``StorageFailed``."""
     for start, stop in ranges:
         pieces = split(disk, start, stop, PIECE_BYTES)
         while (piece := await trio.to_thread.run_sync(next, pieces, None)) is not None:
+            await before_piece()
             if not await trio.to_thread.run_sync(partial(disk.reclaim, *piece, is_empty=is_empty)):
                 return False
     return True

@@ -79,7 +79,7 @@ class Writer:
         self._moves: deque[moves.Move] = deque()
         self._moves_bytes = 0
         self.pauses_moves = False
-        """True while the disk is behind. Moves then wait, unless a caller waits for them."""
+        """True while the disk is behind. Moves then wait, unless a caller or the fold waits for them."""
         self._measured_bytes = 0
         """Size of the key-space records that were queued while there were moves, or as large."""
         self.is_holding_back = False
@@ -127,10 +127,14 @@ class Writer:
         return size + RECORD_BYTES * len(self.space_writes) > QUEUED_BYTES_MAX and not self.is_holding_back
 
     @property
+    def _may_move(self) -> bool:
+        return not self.pauses_moves or self.is_behind
+
+    @property
     def is_filling_up(self) -> bool:
         """True if the records that wait behind moves take a part of the memory that they may."""
         size = self._measured_bytes + RECORD_BYTES * len(self.space_writes)
-        return bool(self._moves) and size > QUEUED_BYTES_MAX // 4 and not self.is_holding_back
+        return bool(self._moves) and size > QUEUED_BYTES_MAX // 8 and not self.is_holding_back
 
     # -- queueing ---------------------------------------------------------------------
 
@@ -223,7 +227,7 @@ class Writer:
 
     def begin_write(self) -> None:
         """Start writing the queued records, unless a write is in progress."""
-        is_due = not self.pauses_moves if self._moves else len(self.space_writes) >= SPACE_RECORDS_ALONE
+        is_due = self._may_move if self._moves else len(self.space_writes) >= SPACE_RECORDS_ALONE
         if (is_due and not self.is_holding_back) or self._when_written:
             self._flush_wanted = self._is_ready = True
         if not self._is_ready or self.is_writing:
@@ -261,7 +265,7 @@ class Writer:
 
     def _add_key_space(self, batch: _Batch, writes: list[Write]) -> None:
         """Add the next moves to the ``writes`` of ``batch``, and after the last, the key-space records."""
-        if self._moves and (batch.written or not self.pauses_moves):
+        if self._moves and (batch.written or self._may_move):
             copies, size = moves.next_batch(self._moves, self.storage)
             writes += copies
             self._moves_bytes -= size

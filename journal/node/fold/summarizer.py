@@ -231,6 +231,10 @@ class Summarizer:
 
     def _add(self, slot: Slot) -> int:
         """Add ``slot`` to the run, or close the run before it. Return the bytes read."""
+        if slot in self._space.slots.with_huge_outcomes:
+            self._credit = 0
+            self._close()
+            return 0
         if (outcome := self._space.slots.outcome(slot)) is None:
             raise RecordDamaged(number_key(OUTCOME, slot), GONE)
         chain, before, after = OUTCOME_HEAD.unpack_from(outcome)

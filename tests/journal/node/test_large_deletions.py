@@ -104,7 +104,11 @@ async def test_reads_and_writes_go_on_while_old_values_move(autojump_clock, clus
     check_history(node.space)
 
 
-async def test_fold_waits_once_too_much_is_queued_behind_the_moves(autojump_clock, cluster, monkeypatch):
+@pytest.mark.parametrize("is_behind", [False, True])
+async def test_fold_waits_once_too_much_is_queued_behind_the_moves(
+    autojump_clock, cluster, monkeypatch, is_behind
+):
+    cluster.nodes[1].parts.disk_space._is_disk_behind = lambda: is_behind
     monkeypatch.setattr("journal.node.disk.writer.QUEUED_BYTES_MAX", 20 * SIZE)
     node, disk = cluster.nodes[1], cluster.storages[1]
     await revoke(cluster)
