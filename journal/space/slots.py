@@ -41,6 +41,8 @@ CHAIN_START: Final = bytes(32)
 SLOTS_IN_MEMORY: Final = 65_536
 """Minimum number of recent slots, folded since startup, whose revisions are indexed in memory."""
 CHAINS_IN_MEMORY: Final = 256
+TRIM_STEP_BYTES: Final = 2 * 1024 * 1024
+"""A step of trimming ends once it has read this much of the outcomes, which may be huge."""
 OLDER_SLOTS_CACHED: Final = 32_768
 """Number of other slots whose last revisions are cached. A search for a revision visits log2(slots) of them,
 and reading one old version takes several searches."""
@@ -244,17 +246,20 @@ class Slots:
         last = min(self._trim_before[1], keep_from, settled + 1, first + slots_max)
         if not self._space.compacted or last <= first:
             return []
-        removed: list[Write] = [
-            (number_key(family, slot), None) for slot in range(first, last) for family in LOG_FAMILIES
-        ]
+        pages: list[Write] = []
+        size = 0
         outcomes = self._space.reader.iterate(number_key(OUTCOME, first), number_key(OUTCOME, last))
         for key, raw in outcomes:
             head = outcome_head(verify_checksum(key, raw))
             if head.after > head.before:
-                removed.append((number_key(ENDED, head.after), None))
+                pages.append((number_key(ENDED, head.after), None))
             self.base = head.after
+            if (size := size + len(raw)) > TRIM_STEP_BYTES:
+                last = number_of(key) + 1
+                break
         self.first = Slot(last)
-        return [*removed, trimmed_write(Slot(last - 1))]
+        removed = [(number_key(family, slot), None) for slot in range(first, last) for family in LOG_FAMILIES]
+        return [*removed, *pages, trimmed_write(Slot(last - 1))]
 
     def _sweep_summaries(self, records_max: int) -> list[Write]:
         first, base = self._sweeping_to = self._sweeping_to or (self.first, self.base)

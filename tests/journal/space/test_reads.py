@@ -6,12 +6,13 @@ import sys
 from itertools import pairwise
 from pathlib import Path
 
+import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from journal.errors import RevisionCompacted, RevisionInFuture
-from journal.offers import Delete, DeleteRange, LeaseGrant, Offer, Put
+from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, Offer, Put
 from journal.space.recent import RecentKeys
 from journal.space.versions import Versions
 from journal.space.work import run_to_completion
@@ -360,3 +361,20 @@ def test_chains_of_earlier_slots_are_read_from_storage_once_at_most(monkeypatch:
     for _ in range(3):
         assert [world.space.slots.chain_at(slot) for slot in range(8)] == [*world.chains, None]
     assert len(reads) == 2
+
+
+def test_step_of_trimming_ends_after_a_large_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.space.slots.TRIM_STEP_BYTES", 1_000)
+    world = World()
+    world.offer(put(b"map", msgpack.packb({"rest": bytes(2_000)})))
+    for _ in range(3):
+        world.offer(Offer((Adjust(b"map", {"n": 1}),)))
+    world.compact(world.space.revision)
+    world.flush()
+    firsts = []
+    for _ in range(6):
+        world.trim_step(100)
+        world.flush()
+        firsts.append(world.space.slots.first)
+    assert sorted(set(firsts)) == [3, 4, 5, 6]
+    assert world._load().slots.first == 6

@@ -99,6 +99,20 @@ async def test_old_records_of_the_index_of_live_keys_are_reclaimed_with_the_dele
     await reclaim_until(storage, lambda: garbage() < MIB, is_quiet=True, replaced_bytes=8 * MIB)
 
 
+@pytest.mark.parametrize("is_low", [False, True])
+async def test_manual_compaction_waits_while_leveldb_is_behind_unless_space_is_low(storage, is_low):
+    steps, answers = [], iter([True, True, False])
+    storage.is_behind = lambda: next(answers)
+    storage.reclaim = lambda *_range, is_empty: steps.append("merge") or True
+
+    async def sleep_until(_deadline):
+        steps.append("wait")
+
+    env = Mock(clock=Mock(now=lambda: 0.0, sleep_until=sleep_until))
+    await Reclaimer(env, storage, Mock(is_low=is_low), Mock(), Mock())._merge([(b"a", b"b")], is_empty=False)
+    assert steps == (["merge"] if is_low else ["wait", "wait", "merge"])
+
+
 async def reclaim_until(storage, holds, *, is_quiet, replaced_bytes=0, needs_merge=False):
     room = Mock(surveyed=DiskUsage(), is_low=False, snapshots_cleared=0, has_resting_peer=True)
     space = Space(MISSING)
