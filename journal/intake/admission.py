@@ -225,7 +225,7 @@ class Admission:
         self._label_of = label_of
         self._limits = limits
         self._queue = WorkQueue[_Part](limits.entry_work_max)
-        self._backlog = FairQueue[_Part]()
+        self._backlog = FairQueue[_Part](self._queue.resting)
         self._inflight: dict[Slot, Proposal] = {}
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[_Part]] = {}
@@ -469,6 +469,8 @@ class Admission:
         whether another turn is needed. No slot may be partly folded."""
         aside, work_max = self._aside, self._limits.entry_work_max
         work, self._proposed_work = min(work_max, work_max // CHECK_STEP_DIVISOR + self._proposed_work), 0
+        if aside.is_returning and aside.checked and aside.checked.submission.party in self._queue.resting:
+            self._take_back_resting(aside.checked.submission)
         if aside.is_returning or (aside.checked is not None and self._queue.current is aside.checked):
             return False  # the offer still needs its check
         if not aside.clients and self._checked_for is not None and self._checked_for.missing:
@@ -478,6 +480,13 @@ class Admission:
         if part is not None:
             self._enqueue(part)
         return aside.check is not None
+
+    def _take_back_resting(self, checked: Submission) -> None:
+        """Queue the parts of a checked client whose party waits for the disks, so that other checks need not
+        wait too. If there are any, its offer is checked again later."""
+        parts = self._aside.clients.pop(checked.sender)[1]
+        self._queue.put_first(checked.party, checked.raw.client, parts)
+        self._count_again(parts)
 
     def _may_be_set_aside(self, raw: RawBatch) -> bool:
         """Return whether a batch may wait for long checks. Such batches must leave room for the others."""

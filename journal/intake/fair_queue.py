@@ -9,17 +9,18 @@ The window is the number of bytes committed in the last few seconds, which bound
 client's ``SendWindow`` tracks latency instead. Here that would mislead: one entry can be half of the load.
 
 Admitted batches need not be on the links: they may wait for their party's turn (``work_queue``), for minutes
-if they are much work. So the party with the most admitted bytes never keeps all others out.
+if they are much work, or for the disks (``disk_pace``). So neither the party with the most admitted bytes nor
+those that wait for the disks ever keep all others out.
 """
 
 import heapq
 import itertools
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from math import inf
 from typing import Final, NamedTuple
 
-from journal.intake.parties import Holdings, Party
+from journal.intake.parties import LEADER, Holdings, Party
 
 WINDOW_S: Final = 2.5
 """The congestion window is the bytes committed in this many recent seconds. This must exceed the commit
@@ -59,9 +60,11 @@ class FairQueue[T]:
     """Client batches held back while too many bytes are unanswered, and released fairly among parties."""
 
     reserved_bytes = 256 * 1024
-    """The window of all other parties together, however much the first one has admitted."""
+    """The window of all other parties together, however much the slow ones have admitted."""
 
-    def __init__(self) -> None:
+    def __init__(self, resting: Collection[Party] = ()) -> None:
+        """``resting``: a live view of the parties that wait for the disks."""
+        self._resting = resting
         self.unanswered_bytes = 0
         """Size of the admitted batches, until ``note_answered``."""
         self._admitted = Holdings()
@@ -98,9 +101,15 @@ class FairQueue[T]:
         return bool(self._heap) or not self._has_room
 
     def _may_pass(self, party: Party) -> bool:
-        """Return whether another party has nearly all the admitted bytes."""
-        most = max(self._admitted.values(), default=0)
-        return self._admitted.get(party, 0) < most and self.unanswered_bytes - most < self.reserved_bytes
+        """Return whether slow parties other than this one have nearly all the admitted bytes."""
+        slow = self._slow_bytes()
+        return party not in slow and self.unanswered_bytes - sum(slow.values()) < self.reserved_bytes
+
+    def _slow_bytes(self) -> dict[Party, int]:
+        """Return the admitted bytes of the party with the most, and of the resting ones."""
+        admitted = self._admitted
+        first = max(admitted, key=admitted.__getitem__, default=LEADER)
+        return {party: admitted.get(party, 0) for party in (first, *self._resting)}
 
     def must_wait(self, party: Party, client: bytes, size: int) -> bool:
         if not self._is_congested:
@@ -140,16 +149,19 @@ class FairQueue[T]:
             self._virtual_time = max(self._virtual_time + share, waiting.start)
             self._overtaking_bytes = 0
             batches.append(self._release(waiting))
-        if self._heap and any(map(self._may_pass, itertools.islice(self._clients, 2))):
-            batches += self._take_passing()
+        if self._heap:
+            parties = (party for party in self._clients if party not in self._resting)
+            if any(map(self._may_pass, itertools.islice(parties, 2))):
+                batches += self._take_passing()
         return batches
 
     def _take_passing(self) -> list[T]:
-        """Dequeue the batches that fit ``reserved_bytes``, of all parties but the one with the most."""
-        first = max(self._admitted, key=self._admitted.__getitem__)
+        """Dequeue the batches that fit ``reserved_bytes``, of all parties but the slow ones."""
+        slow = self._slow_bytes()
+        bytes_max = sum(slow.values()) + self.reserved_bytes
         batches, kept = [], []
         for waiting in sorted(self._heap):
-            if waiting.party != first and self.unanswered_bytes - self._admitted[first] < self.reserved_bytes:
+            if waiting.party not in slow and self.unanswered_bytes < bytes_max:
                 batches.append(self._release(waiting))
             else:
                 kept.append(waiting)

@@ -108,6 +108,12 @@ class WorkQueue[T]:
         self._round.append(account := self.resting.pop(party))
         self.count += sum(map(len, account.clients.values()))
 
+    def put_first(self, party: Party, client: bytes, items: Sequence[T]) -> None:
+        """Put ``items`` before the others of a resting party's client. Only the first is queued already."""
+        queued = self.resting[party].clients[client]
+        queued.remove(items[0])
+        queued.extendleft(reversed(items))
+
     def prefer(self, party: Party) -> None:
         """Give the turn to ``party``, which has items, for at least one of them."""
         account = self._accounts[party]

@@ -5,11 +5,13 @@ from dataclasses import replace
 import pytest
 
 from journal.intake import admission, arrivals, costs
+from journal.intake.disk_pace import DiskPace
 from journal.intake.fair_queue import FairQueue
 from journal.intake.parties import Holdings
 from journal.intake.work_queue import WorkQueue
 from journal.node.requests.commands import CommandQueue
-from tests.sim.hunt import mutant
+from tests.sim.hunt import mutant, only
+from tests.sim.options import Options
 from tests.sim.scenario_options import only_greedy
 
 
@@ -76,3 +78,20 @@ def slow_batches_keep_others_out_of_the_window(patch: pytest.MonkeyPatch) -> Non
 def compactions_always_go_before_offers(patch: pytest.MonkeyPatch) -> None:
     never = property(lambda _self: False, lambda _self, _value: None)
     patch.setattr(CommandQueue, "have_had_turn", never, raising=False)
+
+
+def _with_disks_behind(options: Options) -> Options:
+    """Return the options with a seed for which ``run`` lets the disks fall behind."""
+    return replace(options, seed=4 * options.seed + 3, link_mbit=0.0)
+
+
+@mutant(20, shape=lambda options: _with_disks_behind(only("storm_s=3")(options)))
+def parties_that_wait_for_the_disks_are_never_resumed(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(WorkQueue, "resume", lambda _self, _party: None)
+
+
+@mutant(20, shape=lambda options: replace(only_greedy(_with_disks_behind(options)), scenarios="greedy_puts"))
+def all_parties_wait_for_the_disks_if_one_writes_much(patch: pytest.MonkeyPatch) -> None:
+    charge, must_wait = DiskPace.charge, DiskPace.must_wait
+    patch.setattr(DiskPace, "charge", lambda self, _party, size: charge(self, b"", size))
+    patch.setattr(DiskPace, "must_wait", lambda self, _party: must_wait(self, b""))

@@ -87,7 +87,9 @@ class _CongestedQueue(FairQueue):
 
 
 def congest(node: Node) -> None:
-    node.parts.admission._backlog, node.parts.forwarder._backlog = _CongestedQueue(), _CongestedQueue()
+    admission = node.parts.admission
+    admission._backlog = _CongestedQueue(admission._queue.resting)
+    node.parts.forwarder._backlog = _CongestedQueue()
 
 
 class TurnBudgetChecker:

@@ -10,6 +10,7 @@ import pytest
 from journal.entries import pack_compaction
 from journal.errors import Overloaded, Unavailable
 from journal.intake.admission import CHECK_STEP_DIVISOR
+from journal.intake.disk_pace import BYTES_PER_S
 from journal.intake.gate import unpack_batch
 from journal.limits import Limits
 from journal.node.loop import CHECK_PAUSE_S
@@ -331,3 +332,25 @@ async def test_idle_node_finishes_a_long_check_without_waiting_for_its_timers(
         began = autojump_clock.current_time()
         assert await submit(leader, offer) == [leader.space.revision]
         assert 100 < (autojump_clock.current_time() - began) / CHECK_PAUSE_S < 200
+
+
+@pytest.mark.parametrize("rests_before_the_end", [True, False])
+def test_party_that_waits_for_the_disks_holds_up_no_other_partys_check(rests_before_the_end: bool) -> None:
+    leader, offer = with_long_check()
+    leader.admission.note_disks(0.0, are_behind=True)
+    large = Offer((Put(b"large", bytes(BYTES_PER_S)),))
+    slowed = [send(leader, offer, b"checked", party="bulk"), send(leader, PUT, b"checked", 1, party="bulk")]
+    step(leader)
+    send(leader, large, b"writer", party="bulk")
+    leader.fold_queued()
+    if rests_before_the_end:
+        send(leader, large, b"writer", 1, party="bulk")
+        leader.fold_queued()
+    slowed.append(send(leader, PUT, b"checked", 2, party="bulk"))
+    other = send(leader, offer._replace(ranges=((b"q/l", CONDITION[0][1]),)), b"other")
+    step(leader, 100)
+    assert other and not any(slowed)
+    leader.admission.note_disks(0.0, are_behind=False)
+    leader.fold()
+    revisions = [revision for [[revision]] in (other, *slowed)]
+    assert revisions == sorted(revisions)

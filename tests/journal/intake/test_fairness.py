@@ -275,6 +275,19 @@ def test_party_whose_batches_fill_the_window_keeps_no_other_out() -> None:
     assert queue.take() == ["other"]
 
 
+@pytest.mark.parametrize("size", [OVERTAKING_BYTES_MAX // 8, OVERTAKING_BYTES_MAX // 2])
+def test_parties_that_wait_for_the_disks_keep_no_other_out_of_the_window(size: int) -> None:
+    leader, large = Leader(), Offer((Put(b"large", bytes(WINDOW_BYTES_MIN // 4)),))
+    leader.admission._backlog.note_commit(20 * WINDOW_BYTES_MIN, -60.0)  # the window was wide
+    for party in "abc" * 20:
+        send(leader, party, large, client=party.encode())
+    for second in range(10):
+        leader.admission.note_disks(second, are_behind=True)
+        verdicts = send(leader, "modest", Offer((Put(b"small", bytes(size)),)))
+        leader.fold_queued()
+        assert verdicts
+
+
 def test_clients_of_one_party_divide_its_share_of_a_congested_link() -> None:
     queue = FairQueue[str]()
     for number in range(50):
