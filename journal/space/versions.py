@@ -62,8 +62,9 @@ from journal.storage.state import State
 from journal.types import Slot
 from journal.versions import Record as Record
 
-CACHED_PER_SLOT_MAX: Final = 16_384
-"""Limit on the new records that an incrementally folded slot copies to the cache, as that cannot pause."""
+CACHED_PER_SLOT_MAX: Final = 262_144
+"""Limit on the new records that an incrementally folded slot copies to the cache, as that cannot pause.
+Beyond it, emptying a full cache takes less time."""
 ITERATED_DELETIONS_MAX: Final = 4
 """Listed keys that are neither cached nor copied are iterated, up to this many deletions per key."""
 HISTORY_GET_BYTES: Final = 4_096

@@ -83,6 +83,7 @@ class Reclaimer:
             await self._surveyed.wait()
             self._surveyed = trio.Event()
             if self._is_quiet:
+                await self._let_disk_catch_up()  # this, too, adds a table to level 0
                 await trio.to_thread.run_sync(self._disk.delete_obsolete_tables)
             if not (await self._merge_removed() and await self._merge_overwritten()):
                 await self._clock.sleep_until(self._clock.now() + RETRY_S)

@@ -113,6 +113,16 @@ async def test_manual_compaction_waits_while_leveldb_is_behind_unless_space_is_l
     assert steps == (["merge"] if is_low else ["wait", "wait", "merge"])
 
 
+async def test_quiet_node_flushes_no_write_buffer_while_leveldb_is_behind(autojump_clock, nursery):
+    disk = Mock(is_behind=lambda: True)
+    env = Mock(clock=Mock(now=trio.current_time, sleep_until=trio.sleep_until))
+    reclaimer = Reclaimer(env, disk, Mock(is_low=False), Mock(), Mock())
+    reclaimer.surveyed(is_quiet=True)
+    nursery.start_soon(reclaimer.run)
+    await trio.sleep(60)
+    disk.delete_obsolete_tables.assert_not_called()
+
+
 async def reclaim_until(storage, holds, *, is_quiet, replaced_bytes=0, needs_merge=False):
     room = Mock(surveyed=DiskUsage(), is_low=False, snapshots_cleared=0, has_resting_peer=True)
     space = Space(MISSING)
