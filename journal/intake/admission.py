@@ -583,6 +583,11 @@ class Admission:
                 if taken:
                     break
                 part.measuring = steps
+                # Others may go between, unless they could enlarge the values that the offer computes, or
+                # take over the checker that holds its result.
+                computes = any(change[KIND] in (ADJUST, SET_ADD, SET_REMOVE) for change in offer[MUTATIONS])
+                if not computes and part is not self._aside.checked:
+                    self._queue.charge(work_max)
                 return False
             cost = OFFER if is_decided else footprint.work
             if is_resumed or footprint.exceeds or footprint.needs_rewrite:

@@ -86,6 +86,19 @@ def served(queue: WorkQueue[str], costs: dict[str, int], items: int) -> str:
     return order
 
 
+def test_small_write_goes_between_the_steps_that_measure_a_large_deletion() -> None:
+    leader = Leader(SMALL)
+    send(leader, "greedy", filling(1_000))
+    leader.propose()
+    leader.fold()
+    deleted = send(leader, "greedy", Offer((DeleteRange(*RANGE),)))
+    assert leader.admission.next_entry(0) is None, "it is being measured"
+    small = send(leader, "other", PUT)
+    leader.propose()
+    leader.fold()
+    assert (small, deleted) == ([2], [3])
+
+
 def test_parties_get_equal_work_however_many_clients_they_have() -> None:
     queue = WorkQueue[str](10)
     for number in range(500):
