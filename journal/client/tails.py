@@ -49,7 +49,7 @@ lazy from journal.versions import Record
 
 log = logging.getLogger("journal.client")
 
-IDLE_CHECK_TIMEOUT_S = 2.0
+IDLE_CHECK_TIMEOUT_S, SECOND_ATTEMPT_S = 2.0, 1.0
 GRACE_S = 2.0
 """How long a tail waits for a revision that is known to be committed, before it changes nodes."""
 
@@ -350,8 +350,12 @@ class Tail[E: TailMessage | SnapshotPage]:
                 )
         elif now - self._advanced_at >= self._config.tail_idle_check_s:
             if self._router.seen <= self._position:
+                # A partitioned node holds the read for a whole attempt. Only then does it go to another.
+                attempt_s = self._router.fleet.response_timeout_s(self._config.attempt_timeout_s)
                 try:
-                    await self._reads.revision(LINEARIZABLE, IDLE_CHECK_TIMEOUT_S)
+                    await self._reads.revision(
+                        LINEARIZABLE, max(IDLE_CHECK_TIMEOUT_S, attempt_s + SECOND_ATTEMPT_S)
+                    )
                 except JournalError:
                     return  # the whole journal is unavailable: another node would not help
             self._advanced_at = self._target_at = trio.current_time()

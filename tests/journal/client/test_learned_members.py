@@ -159,3 +159,20 @@ async def test_client_follows_the_members_although_its_node_is_cut_off_and_still
             cluster.isolate(cluster.nodes[stale])
             await operator.change_members(AddLearner(NodeId(4), endpoint_of(4)))
             await cluster.until(lambda: endpoint_of(4) in journal.endpoints)
+
+
+@pytest.mark.slow
+async def test_client_that_only_tails_leaves_a_node_that_stays_cut_off(autojump_clock: MockClock) -> None:
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        stale = next(node for node in cluster.nodes.values() if node is not leader)
+        async with (
+            connect([stale.config.endpoint], connector=LocalConnector(ByEndpoint(cluster))) as journal,
+            connect([leader.config.endpoint], connector=LocalConnector(ByEndpoint(cluster))) as writer,
+            journal.tail(after=0) as tail,
+        ):
+            await trio.sleep(3)
+            cluster.isolate(stale)
+            revision = await writer.put(b"key", b"")
+            with trio.fail_after(20):
+                assert (await anext(tail.commits())).revision == revision
