@@ -77,6 +77,9 @@ class Limits:
     offer_result_bytes_max: int = 48 * 1024 * 1024
     """Limit on the bytes that one offer computes: the whole value after each ``adjust`` and ``set``, and the
     keys its ranges delete. Beyond it the verdict is ``LIMIT``; put many set members in one mutation."""
+    offer_decoded_bytes_max: int = 4 * 1024 * 1024
+    """Bytes of the different values that one offer changes by ``adjust`` and ``set``; else it is rejected
+    with ``LIMIT``. Decoded, a value of small items takes up to a hundred times its size."""
     offer_replaced_bytes_max: int = 256 * 1024 * 1024
     """Bytes of existing values that one offer may overwrite, delete or name in its conditions; else it is
     rejected with ``LIMIT``. The first lease that it revokes does not count."""

@@ -86,6 +86,8 @@ _STAND_IN: Final = b"the leader refused this offer: "
 class Footprint:
     result_bytes: int = 0
     """Size of the values that the offer computes and the keys it deletes, which are stored with its slot."""
+    decoded_bytes: int = 0
+    """Size of the values that it decodes, each once."""
     replaced_bytes: int = 0
     """Size of the existing values that are overwritten, deleted, or read to check a condition."""
     deleted_keys: int = 0
@@ -104,6 +106,8 @@ class Footprint:
         """Return whether the offer's counts are within ``limits``; if not, set ``exceeds``."""
         if self.result_bytes > limits.offer_result_bytes_max:
             self.exceeds = "offer_result_bytes_max"
+        elif self.decoded_bytes > limits.offer_decoded_bytes_max:
+            self.exceeds = "offer_decoded_bytes_max"
         elif self.replaced_bytes > limits.offer_replaced_bytes_max:
             self.exceeds = "offer_replaced_bytes_max"
         elif self.deleted_keys > limits.offer_deleted_keys_max:
@@ -161,7 +165,7 @@ def measure(
     """
     footprint = Footprint()
     sizes: dict[bytes, int] = {}
-    counted, revoked = RangeSet(), set[int]()
+    counted, revoked, decoded = RangeSet(), set[int](), set[bytes]()
     written = {mutation[KEY] for mutation in offer[MUTATIONS] if mutation[KIND] in _KEYED}
     for key in dict.fromkeys(_condition_keys([offer])):
         if key not in written and footprint.check(limits):
@@ -195,7 +199,10 @@ def measure(
             if kind == PUT:
                 sizes[key] = 0  # the previous value no longer counts
             elif kind in _COMPUTING:
-                footprint.result_bytes += min(own.after(key, sizes[key]), FOLD_VALUE_BYTES_MAX)
+                size = min(own.after(key, sizes[key]), FOLD_VALUE_BYTES_MAX)
+                footprint.result_bytes += size
+                footprint.decoded_bytes += 0 if key in decoded else size
+                decoded.add(key)
         if not footprint.check(limits):
             break
     return footprint

@@ -64,6 +64,9 @@ KEYS_PER_STEP: Final = 256
 """Keys that an offer stages or commits before the fold pauses to let the node do other work."""
 LARGE_BYTES: Final = 16 * 1024
 """The fold also pauses after each key whose old value has this size."""
+DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The packed size of the values that an offer keeps decoded. The leader admits no more by default
+(``offer_decoded_bytes_max``), but an older log may have any offer."""
 
 
 class Attempt:
@@ -72,6 +75,7 @@ class Attempt:
         "_bound",
         "_bound_bytes",
         "_decoded",
+        "_decoded_bytes",
         "_leased",
         "_leases",
         "_moves",
@@ -97,6 +101,7 @@ class Attempt:
         self._range_index: RangeIndex | None = None
         self._decoded: dict[bytes, tuple[Stored, Fields]] = {}
         """Avoids decoding a value twice. By key: (the record last staged by ``_compute``, its value)."""
+        self._decoded_bytes = 0
 
     def apply(self, mutations: Sequence[Sequence[Any]]) -> Steps[Rejected | None]:
         """Stage all mutations in order; return the rejection for the first that fails, or None."""
@@ -245,7 +250,7 @@ class Attempt:
         if not record[VERSION]:
             raise Refused(Reason.ABSENT)
         cached = self._decoded.get(key)
-        fields = cached[1] if cached is not None and cached[0] is record else Fields(value_of(record))
+        fields = cached[1] if cached is not None and cached[0] is record else self._decode(value_of(record))
         if kind == ADJUST:
             value = adjust(
                 fields, mutation[ADJUST_DELTAS], mutation[ADJUST_MINIMUM], mutation[ADJUST_MAXIMUM]
@@ -258,6 +263,13 @@ class Attempt:
         self.computed.append([index, [value, record[BOUND_TO]]])
         self._decoded[key] = self._staged[key], fields
         return len(value) // VALUE_BYTES
+
+    def _decode(self, value: bytes) -> Fields:
+        self._decoded_bytes += len(value)
+        if self._decoded_bytes > DECODED_BYTES_MAX:
+            self._decoded.clear()
+            self._decoded_bytes = len(value)
+        return Fields(value)
 
     def _delete(self, index: int, keys: list[bytes]) -> Steps[None]:
         for count, key in enumerate(keys, 1):

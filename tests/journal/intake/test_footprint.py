@@ -297,6 +297,13 @@ def test_one_offer_deletes_a_limited_number_of_keys_by_ranges():
     ]
 
 
+def test_one_offer_decodes_a_limited_number_of_bytes_and_each_value_counts_once():
+    leader = Leader(replace(SMALL, offer_decoded_bytes_max=250 * KB))
+    leader.fill(3)
+    adjusts = tuple(Adjust(b"k/%03d" % number, {"n": 1}) for number in range(3))
+    assert leader.decide(Offer(adjusts), Offer(adjusts[:2] * 3)) == [limit("offer_decoded_bytes_max"), 4]
+
+
 def test_only_the_first_lease_that_an_offer_revokes_is_exempt():
     leader = Leader()
     for lease in (1, 2):

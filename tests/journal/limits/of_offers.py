@@ -135,6 +135,16 @@ def computed_bytes(nodes: Nodes) -> None:
     nodes.journal.offer(Offer((adjust,) * count))
 
 
+@row("offer_decoded_bytes_max")
+def decoded_bytes(nodes: Nodes) -> None:
+    keys = list(numbered(b"decoded/", LIMITS.offer_decoded_bytes_max // 1_000_000 + 1))
+    nodes.fill(keys, msgpack.packb({"items": [{}] * 1_000_000}))
+    adjusts = tuple(Adjust(key, {"n": 1}, {}, {}) for key in keys)
+    with nodes.refusal("offer_decoded_bytes_max"):
+        nodes.journal.offer(Offer(adjusts))
+    nodes.journal.offer(Offer(adjusts[1:]))
+
+
 @row("offer_replaced_bytes_max", is_costly=True)
 def replaced_bytes(nodes: Nodes) -> None:
     *keys, last = numbered(b"replaced/", LIMITS.offer_replaced_bytes_max // LIMITS.value_bytes_max + 1)
