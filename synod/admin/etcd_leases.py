@@ -157,6 +157,9 @@ class LeaseKeeper:
         self._renew({*present, *self._due.copy()})
         self._has_expiry = False  # they can still be granted again
         self.check()
+        for lease in present:
+            if lease not in self._due:  # a restored cluster renews no lease of its backup
+                self._destination.revoke(lease)
         return {lease: ttl_s for lease, ttl_s in ttls.items() if lease not in self._due}
 
     def grant(self, ttls: Mapping[int, int]) -> None:

@@ -802,6 +802,23 @@ def test_etcd_with_certificates_and_a_password_is_copied(sides, tmp_path, monkey
     assert node.items() == {b"a": b"secret"}
 
 
+def test_lease_that_a_restored_destination_does_not_renew_is_granted_again(sides, monkeypatch):
+    copy, etcd, node = sides
+    etcd(pb.LeaseGrantRequest(ID=5, TTL=600))
+    etcd.put(b"leader", lease=5)
+    assert copy().code == 0
+    inherited, renew, revoke = {5}, EtcdClient.renew, EtcdClient.revoke
+
+    def renew_all_but_inherited(server, leases):
+        return [0 if lease in inherited else renew(server, [lease])[0] for lease in leases]
+
+    monkeypatch.setattr(EtcdClient, "renew", renew_all_but_inherited)
+    monkeypatch.setattr(
+        EtcdClient, "revoke", lambda server, lease: (revoke(server, lease), inherited.clear())
+    )
+    assert copy("--replace").code == 0 and contents(node) == contents(etcd) and not inherited
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_differences_turn_one_range_into_another_with_no_needless_write(seed):
     rng = random.Random(seed)
