@@ -423,6 +423,11 @@ class Node(NodeLoop):
             why = f"the disk of node {self.config.node} is full, so it has fallen behind"
             raise NotLeader(*self.leader_endpoint, why)
 
+    @property
+    def is_removed(self) -> bool:
+        """True if this node knows that it is no longer a member, and so will get no further commits."""
+        return self.config.node in self._core.newest_membership[1].retired
+
     def _check_agreed(self) -> None:
         if refusal := self.parts.agreement.refusal():
             raise NotLeader(None, None, refusal)

@@ -13,7 +13,7 @@ from functools import partial
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from journal.errors import Overloaded, PermissionDenied, QuotaExceeded, RevisionCompacted
+from journal.errors import Overloaded, PermissionDenied, QuotaExceeded, RevisionCompacted, Unavailable
 from journal.node.fold.tails import TailChunk
 from journal.node.fold.watches import Watch
 from journal.rpc.call import CallFailed
@@ -390,6 +390,8 @@ class _Stream:
 
     async def _tick(self) -> None:
         self._backend.node.check_following()
+        if self._backend.node.is_removed:  # a removed member of etcd exits, which makes its clients move on
+            raise Unavailable("this node was removed from the cluster")
         self._leaderless_ticks = 0 if self._backend.has_leader else self._leaderless_ticks + 1
         if self._needs_leader and self._leaderless_ticks >= LEADERLESS_TICKS_MAX:
             raise Error.NO_LEADER.failure()

@@ -90,6 +90,7 @@ async def test_the_leader_can_be_removed(autojump_clock: MockClock) -> None:
         await submit(new, put("b"))
         await trio.sleep(10)
         assert old.status().role == "follower", "a removed node does not campaign"
+        assert old.is_removed and not new.is_removed
         assert await cluster.leader() is new
 
 

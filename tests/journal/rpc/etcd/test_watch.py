@@ -414,3 +414,13 @@ def test_watch_yields_to_the_event_loop_between_events_that_are_slow_to_read(nod
     with node.etcd.watch(**EVERYTHING, start_revision=revision, prev_kv=True) as stream:
         assert [len(next(stream).events) for _ in range(2)] == [0, 10]
     assert max(reads_per_step) == 1
+
+
+@on_a_node
+def test_watch_ends_when_its_node_is_removed(node, quick_ticks, monkeypatch):
+    with node.etcd.watch(**EVERYTHING) as stream:
+        assert next(stream).created
+        monkeypatch.setattr(type(node.here.node), "is_removed", True)
+        with pytest.raises(grpc.RpcError) as ended:
+            next(stream)
+    assert ended.value.code() == grpc.StatusCode.UNAVAILABLE
