@@ -108,6 +108,7 @@ def test_a_restored_backup_has_the_keys_and_the_secret(recording, data, synod, r
     restored, endpoint = recording.said["restored"], f"127.0.0.1:{RESTORED_PORT}"
     if restored_by == "today":
         options = ["--keys", data / "cluster/identity/node-1", "--members", f"1={endpoint}", "--json"]
+        options += ["--raise-revision", "0"]  # which keeps the history readable
         printed = output(
             synod, "snapshot", "restore", data / "snapshot.synod", "--dir", data / "new", *options
         )
