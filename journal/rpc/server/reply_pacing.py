@@ -6,7 +6,8 @@ all be in memory together, and even a client that keeps reading would lose its c
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
 from journal.security.policy import Caller
@@ -41,6 +42,14 @@ class ReplyPacing:
 
     async def wait(self, caller: Caller) -> None:
         """Wait until a read may be answered, which must then be done without another pause."""
-        async with self._lines[caller.address].lock:
+        async with self.turn(caller):
+            pass
+
+    @asynccontextmanager
+    async def turn(self, caller: Caller) -> AsyncIterator[None]:
+        """Like ``wait``, for a read that may pause in the block. The connection's other reads wait for it."""
+        line = self._lines.get(caller.address)
+        async with line.lock if line else asyncio.Lock():  # without one, the connection has just closed
             while self.must_wait(caller):  # noqa: ASYNC110  # neither transport reports what was read
                 await asyncio.sleep(_POLL_S)
+            yield

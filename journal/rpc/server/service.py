@@ -111,10 +111,18 @@ class Service:
         check_keys("keys", request.keys, KEY_BYTES_MAX)
         at = Revision(request.at) if request.HasField("at") else None
         await self._await_barrier(at, request.consistency, request.at_least)
-        await self._edge.await_reader(caller)
-        if len(request.keys) <= _FEW_KEYS:
-            return await self._small_reads.run(caller, partial(self._get, request, at))
-        return await self._edge.read_in_share(0, partial(self._get, request, at))
+        edge, replies = self._edge, self._edge.replies
+        run = (
+            partial(self._small_reads.run, caller)
+            if len(request.keys) <= _FEW_KEYS
+            else partial(edge.read_in_share, 0)
+        )
+        # Checked when the read runs: while it was queued, the reads before it may have been answered.
+        reply = await run(lambda: None if replies.must_wait(caller) else self._get(request, at))
+        if reply is not None:
+            return reply
+        async with replies.turn(caller):
+            return await edge.read_in_share(0, partial(self._get, request, at))
 
     def _get(self, request: pb.GetRequest, at: Revision | None) -> pb.GetReply:
         revision = self._readable(at)
