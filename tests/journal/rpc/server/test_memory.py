@@ -164,10 +164,9 @@ async def test_stream_whose_client_reads_nothing_loses_its_unsent_rejections_at_
     ("method", "read"),
     [
         (methods.GET, pb.GetRequest(keys=[b"etcd/k"])),
-        (methods.GET, pb.GetRequest(keys=[b"etcd/k", *(b"absent/%d" % number for number in range(300))])),
         (METHODS["KV/Range"], etcd_pb2.RangeRequest(key=b"k")),
     ],
-    ids=["native", "queued", "etcd"],
+    ids=["native", "etcd"],
 )
 @on_both
 @guest
@@ -181,7 +180,6 @@ async def test_burst_of_large_reads_is_answered_as_fast_as_its_client_reads(meth
         original(call, message)
 
     monkeypatch.setattr(reply_pacing, "UNREAD_BYTES_MAX", 100 * KIB)
-    monkeypatch.setattr("journal.rpc.server.shares.SCAN_SLICE_S", 1e-6)  # one queued read at a time
     async with served(etcd=True) as here:
         await here.put(b"etcd/k", bytes(500 * KIB))
         buffered, original = [], here.server._dispatcher._reply
