@@ -30,7 +30,7 @@ WAKEUPS_PER_OFFER: Final = 8
 STEPS_DIVISOR: Final = 4
 """A slot that is folded incrementally gets 1/N of each loop iteration's work budget. It uses all of that
 every time, and other work must still make progress between iterations, even on a busy machine."""
-MATCHED_S_MAX: Final = 0.1
+MATCHED_S_MAX: Final = 0.03
 """Such a slot also gets as much time as other work took since its last step, up to this. All writes wait for
 it, and busy readers would otherwise leave it a fifth of the time."""
 LONG_S: Final = 0.1

@@ -249,7 +249,7 @@ async def test_large_batch_commits_and_a_large_malformed_one_is_refused(
         await cluster.converge()
 
 
-@pytest.mark.parametrize(("others_s", "own_s"), [(0.0, 0.005), (0.05, 0.05), (10.0, MATCHED_S_MAX)])
+@pytest.mark.parametrize(("others_s", "own_s"), [(0.0, 0.005), (0.02, 0.02), (10.0, MATCHED_S_MAX)])
 def test_slot_in_steps_gets_as_much_time_as_other_work_took(others_s: float, own_s: float) -> None:
     now = 0.0
 
