@@ -30,9 +30,6 @@ WAKEUPS_PER_OFFER: Final = 8
 STEPS_DIVISOR: Final = 4
 """A slot that is folded incrementally gets 1/N of each loop iteration's work budget. It uses all of that
 every time, and other work must still make progress between iterations, even on a busy machine."""
-MATCHED_S_MAX: Final = 0.03
-"""Such a slot also gets as much time as other work took since its last step, up to this. All writes wait for
-it, and busy readers would otherwise leave it a fifth of the time."""
 LONG_S: Final = 0.1
 """Once one slot has been folding this long, keep-alives do not wait for it, and reads do not time out."""
 
@@ -66,7 +63,6 @@ class Folding:
         """Remaining steps of the first waiting slot, if it is partly folded."""
         self._spent_s = 0.0
         """Time spent so far on the partly folded slot."""
-        self._paused_at = 0.0
         self._revoked: dict[Slot, set[int] | None] = {}
         """Cache for ``lease_survives``: the leases that each waiting slot may revoke."""
 
@@ -129,7 +125,6 @@ class Folding:
                 break
             entry = self._waiting[0]
             started = clock.now()
-            owed_s = 0.0 if self._steps is None else min(started - self._paused_at, MATCHED_S_MAX)
             try:
                 if self._steps is None:
                     decoded = self._admission.decoded(entry.slot, entry.value) or self._validator.take(
@@ -142,11 +137,9 @@ class Folding:
                         folded = self._space.fold(entry.slot, entry.value, batches)
                 if self._steps is not None:
                     try:
-                        # A virtual clock stands still meanwhile, and then only the work counts.
-                        while work < self.work_max // STEPS_DIVISOR or 0 < clock.now() - started < owed_s:
+                        while work < self.work_max // STEPS_DIVISOR:
                             work += next(self._steps)
-                        self._paused_at = clock.now()
-                        self._spent_s += self._paused_at - started
+                        self._spent_s += clock.now() - started
                         return offers
                     except StopIteration as finished:
                         folded = finished.value

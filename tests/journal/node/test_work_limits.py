@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
-from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -17,7 +16,6 @@ from journal.intake.gate import unpack_batch, unpack_in_steps
 from journal.intake.read_barriers import ReadBarriers
 from journal.limits import Limits
 from journal.node import Node
-from journal.node.fold.folding import MATCHED_S_MAX, Folding
 from journal.node.fold.tails import TailHub
 from journal.offers import (
     DeleteRange,
@@ -30,7 +28,6 @@ from journal.offers import (
     pack_batch,
     pack_offer,
 )
-from journal.paxos.messages import AcceptedValue
 from journal.space import Space
 from journal.space.work import OFFER, OPERATION, PLAIN, UNKNOWN, run_to_completion, work_of
 from journal.storage.log import LogStore
@@ -247,23 +244,3 @@ async def test_large_batch_commits_and_a_large_malformed_one_is_refused(
         await cluster.until(lambda: len(answers) == 2)
         assert isinstance(answers[0], OfferInvalid) and answers[1] == list(range(1, 21))
         await cluster.converge()
-
-
-@pytest.mark.parametrize(("others_s", "own_s"), [(0.0, 0.005), (0.02, 0.02), (10.0, MATCHED_S_MAX)])
-def test_slot_in_steps_gets_as_much_time_as_other_work_took(others_s: float, own_s: float) -> None:
-    now = 0.0
-
-    def steps(*_entry: object) -> Any:
-        nonlocal now
-        while True:
-            now += 0.001
-            yield WORK // 20
-
-    env = Mock(config=Mock(limits=SMALL), clock=Mock(now=lambda: now))
-    admission, writer = Mock(decoded=lambda *_entry: ([], True)), Mock(space_writes=())
-    folding = Folding(env, Mock(fold_in_steps=steps), Mock(), writer, Mock(), admission, Mock())
-    folding.chosen([AcceptedValue(Slot(1), Mock(), b"")])
-    folding.fold(now)
-    began = now = now + others_s
-    folding.fold(now)
-    assert now - began == pytest.approx(own_s, abs=0.0015)
