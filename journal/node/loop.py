@@ -127,6 +127,11 @@ class NodeLoop:
         self._leader_known: NodeId | None = None
         self._membership: tuple[Slot, Membership] | None = None
 
+    @property
+    def holds_up_writes(self) -> bool:
+        """True while an expensive slot is being folded, for which all later writes wait."""
+        return self._folding.is_slow
+
     def wake(self) -> None:
         """Schedule an iteration of the event loop, and keep the normal tick rate for ``WORK_S``."""
         self._has_new_work = True

@@ -30,6 +30,8 @@ WAKEUPS_PER_OFFER: Final = 8
 STEPS_DIVISOR: Final = 4
 """A slot that is folded incrementally gets 1/N of each loop iteration's work budget. It uses all of that
 every time, and other work must still make progress between iterations, even on a busy machine."""
+SLOW_S: Final = 0.02
+"""Once one slot has been folding this long, readers leave it most of the time (``rpc.server.shares``)."""
 LONG_S: Final = 0.1
 """Once one slot has been folding this long, keep-alives do not wait for it, and reads do not time out."""
 
@@ -83,6 +85,11 @@ class Folding:
     def bytes(self) -> int:
         """Size of the entries that are not yet folded, or whose results are not yet in storage."""
         return self._backlog.bytes
+
+    @property
+    def is_slow(self) -> bool:
+        """True if the partly folded slot has already taken ``SLOW_S``."""
+        return self.is_mid_slot and self._spent_s >= SLOW_S
 
     @property
     def is_long(self) -> bool:

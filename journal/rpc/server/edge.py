@@ -153,7 +153,7 @@ class Edge:
         self.closing: asyncio.Future[None] = self.loop.create_future()
         """Resolved when the node has stopped and all streams must end."""
         self.counters: Counters = node.counters
-        self.shares = ReaderShares(self.loop)
+        self.shares = ReaderShares(self.loop, lambda: node.holds_up_writes)
         self.slow_readers = SlowReaders(self.loop)
         self.send_budgets = {
             share: SendBudget(self.loop, limits.direct_stream_bytes_max // BUDGET_DIVISOR, self.slow_readers)

@@ -24,6 +24,8 @@ CURRENT_BYTES_MAX: Final = 1024 * 1024
 """A tail or watch that lags by more bytes than this is served from the catch-up time slice."""
 STEP_COST_S_MAX: Final = 0.25
 """Cap on the time charged for one step, since the process may have been suspended during it."""
+HELD_PAUSE_FACTOR: Final = 9
+"""While all writes wait for one expensive slot, a slice is followed by a pause this many times as long."""
 SEND_S_PER_BYTE: Final = 4e-9
 """Estimated time per response byte for framing, encrypting and writing, which happen after a read."""
 SLOW_STEP_S: Final = 0.0003
@@ -54,6 +56,8 @@ class Share:
     """A time slice of the event loop: runs read steps for ``slice_s``, then lets the loop poll the network.
 
     With ``pauses``, it then also waits for as long as the slice took, and so gets half of the time at most.
+    While ``writes_wait`` for an expensive slot, it gets far less, because the fold takes only a short step
+    between two slices.
 
     Slices take turns at the ``orders`` in which they serve the waiting readers.
     """
@@ -62,12 +66,14 @@ class Share:
         self,
         loop: asyncio.AbstractEventLoop,
         slice_s: float,
+        writes_wait: Callable[[], bool],
         *,
         pauses: bool,
         orders: Sequence[Order] = (Order.NEAREST_FIRST, Order.FIRST_COME),
     ) -> None:
         self._loop = loop
         self._slice_s = slice_s
+        self._writes_wait = writes_wait
         self._pauses = pauses
         self._used_s = 0.0
         self._is_exhausted = False
@@ -121,8 +127,11 @@ class Share:
             step.result.exception()  # otherwise asyncio logs it if the reader has gone
 
     def _end_slice(self) -> None:
+        pause_s = self._used_s if self._pauses else 0
+        if self._writes_wait():
+            pause_s = max(pause_s, HELD_PAUSE_FACTOR * self._slice_s)
         # Even without a pause it is a timer, which runs after the callbacks of the next poll.
-        self._loop.call_later(self._used_s if self._pauses else 0, self._begin_slice)
+        self._loop.call_later(pause_s, self._begin_slice)
         self._is_exhausted, self._used_s = True, 0.0
 
     def _begin_slice(self) -> None:
@@ -145,10 +154,10 @@ class Share:
 class ReaderShares:
     """A node's time slices for readers. Up-to-date tails never queue behind those that catch up."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.current = Share(loop, CURRENT_SLICE_S, pauses=False)
-        self.catch_up = Share(loop, CATCH_UP_SLICE_S, pauses=True, orders=CATCH_UP_ORDERS)
-        self.scans = Share(loop, SCAN_SLICE_S, pauses=False)
+    def __init__(self, loop: asyncio.AbstractEventLoop, writes_wait: Callable[[], bool]) -> None:
+        self.current = Share(loop, CURRENT_SLICE_S, writes_wait, pauses=False)
+        self.catch_up = Share(loop, CATCH_UP_SLICE_S, writes_wait, pauses=True, orders=CATCH_UP_ORDERS)
+        self.scans = Share(loop, SCAN_SLICE_S, writes_wait, pauses=False)
         """The slice for scans and large Gets. Those with the fewest steps so far go first."""
 
     def for_reader(self, hub: TailHub, first: int) -> Share:

@@ -60,6 +60,14 @@ async def test_renewals_succeed_during_a_long_fold_and_abandoned_leases_expire(a
         assert 1 in leader.space.leases
 
 
+async def test_node_tells_its_readers_while_a_long_fold_holds_up_writes(autojump_clock):
+    async with running(3) as cluster:
+        leader = await begin_long_fold(cluster)
+        await cluster.until(lambda: leader.holds_up_writes, 1)
+        await barrier(leader)
+        assert not leader.holds_up_writes
+
+
 async def test_lease_is_not_renewed_while_a_long_fold_revokes_it(autojump_clock):
     async with running(3) as cluster:
         leader = await begin_long_fold(cluster, LeaseRevoke(1))

@@ -311,7 +311,7 @@ class FakeNode:
     def __init__(self, limits: Limits | None = None) -> None:
         self.config = SimpleNamespace(cluster=CLUSTER, node=NodeId(1), limits=limits or Limits())
         self.history = ""
-        self.is_fold_deferred = False
+        self.is_fold_deferred = self.holds_up_writes = False
         self.space = SimpleNamespace(revision=Revision(0), get=lambda key, at=None: None)
         self.tails = SimpleNamespace(mentions={})
         self.quotas = SimpleNamespace(usages=list)

@@ -10,8 +10,8 @@ class HeldCatchUp:
     slots behind counts as lagging."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        def held(loop):
-            both = shares.ReaderShares(loop)
+        def held(loop, writes_wait):
+            both = shares.ReaderShares(loop, writes_wait)
             self._loop, self._share = loop, both.catch_up
             self._share._is_exhausted = True
             return both

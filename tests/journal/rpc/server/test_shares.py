@@ -24,6 +24,7 @@ class Clock(selectors.DefaultSelector):
     """A selector that advances virtual time instead of waiting, and records the longest gap between polls."""
 
     now = polled_at = longest_stall_s = 0.0
+    writes_wait = False
 
     def select(self, timeout=None):
         assert timeout is not None, "the loop would wait forever"
@@ -41,7 +42,7 @@ def on_virtual_time(test):
         loop = asyncio.SelectorEventLoop(clock := Clock())
         loop.time = lambda: clock.now
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            runner.run(test(ReaderShares(loop), clock))
+            runner.run(test(ReaderShares(loop, lambda: clock.writes_wait), clock))
 
     return run
 
@@ -67,6 +68,15 @@ async def test_up_to_date_readers_get_all_of_the_event_loops_idle_time_in_short_
     await many_readers(shares.current, clock)
     assert clock.longest_stall_s <= CURRENT_SLICE_S + STEP_S
     assert clock.now == pytest.approx(1500 * STEP_S)
+
+
+@on_virtual_time
+async def test_readers_leave_most_of_the_time_to_a_fold_for_which_all_writes_wait(shares, clock):
+    clock.writes_wait = True
+    for share in (shares.scans, shares.current, shares.catch_up):
+        began = clock.now
+        await many_readers(share, clock)
+        assert 0.1 <= 1500 * STEP_S / (clock.now - began) <= 0.125
 
 
 @on_virtual_time
