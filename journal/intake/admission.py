@@ -30,8 +30,8 @@ second run, in the fold, is authoritative.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Iterator, Sequence
-from dataclasses import field, replace
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -39,34 +39,20 @@ from journal.entries import pack_offers
 from journal.errors import JournalError, Overloaded
 from journal.intake.aside import SetAside
 from journal.intake.compares import DEFERRED_AT, is_written, resolved
-from journal.intake.costs import Estimator, Puts
+from journal.intake.costs import Estimator
 from journal.intake.disk_pace import DiskPace
 from journal.intake.entry_check import WIDE_WORK, Decoded
 from journal.intake.fair_queue import FairQueue, backlog_share, is_disk_bound_commit
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
 from journal.intake.parties import LEADER, Holdings, Party
+from journal.intake.proposals import Ahead, Part, Proposal, Reply, Submission, repeats
 from journal.intake.rewrites import has_old_condition, is_left_to_scan, rewritten
 from journal.intake.work_queue import WorkQueue
 from journal.limits import Limits
-from journal.offer_parts import (
-    AT,
-    CLIENT,
-    EXPECT,
-    KEY,
-    KIND,
-    LABEL,
-    LEASE_ID,
-    MUTATIONS,
-    OFFERS,
-    RANGES,
-    READS,
-    SEQUENCE,
-    RawOffer,
-)
+from journal.offer_parts import AT, EXPECT, KEY, KIND, LABEL, MUTATIONS, RANGES, READS, SEQUENCE, RawOffer
 from journal.offers import (
     ADJUST,
     DELETE,
-    LEASE_REVOKE,
     PUT,
     SET_ADD,
     SET_REMOVE,
@@ -77,13 +63,9 @@ from journal.offers import (
     pack_raw_offers,
 )
 from journal.space import Folded, Space
-from journal.space.recent import SLOT_BYTES
 from journal.space.work import OFFER, UNKNOWN, Steps, work_of
 from journal.status import CONFLICTS_KEPT, Conflict
 from journal.types import Revision, Slot
-from journal.util.lazy import dataclass
-
-Reply = Callable[[list[Verdict] | JournalError], None]
 
 RETRY_AFTER_MS = 50
 """The retry delay that an ``Overloaded`` error suggests: about ten times an offer's wait in a full queue."""
@@ -112,108 +94,8 @@ STEPPED_WEIGHT = 4
 _KEYED = frozenset((PUT, DELETE, ADJUST, SET_ADD, SET_REMOVE))
 """Mutations whose first operand is the one key that they write."""
 
-KEY_HEAD_BYTES = 3
-"""What msgpack adds to a key, at most."""
-
-_NO_LEASES = frozenset[int]()
-
 _NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
 """Rejection reasons whose revision is the journal's current or compacted one, not a conflicting write's."""
-
-
-class Submission:
-    """One pending client batch and its verdicts so far."""
-
-    __slots__ = ("is_aside", "missing", "party", "raw", "reply", "revoked", "verdicts")
-
-    def __init__(self, raw: RawBatch, reply: Reply, party: Party) -> None:
-        self.is_aside = False
-        self.party = party
-        self.raw = raw
-        self.reply = reply
-        self.verdicts: list[Verdict | None] = [None] * len(raw.offers)
-        self.missing = len(raw.offers)
-        # A revocation always makes the work ``UNKNOWN``, so other batches need not be searched for one.
-        self.revoked = _revoked_by(raw) if raw.work >= UNKNOWN else _NO_LEASES
-
-    @property
-    def sender(self) -> Hashable:
-        """What the offers that must stay in order have in common: their client, or else this batch."""
-        return self.raw.client or self
-
-
-@dataclass(slots=True)
-class _Part:
-    """Some offers of a submission: all of them (``indexes`` None), or those at ``indexes``."""
-
-    submission: Submission
-    indexes: Sequence[int] | None
-    work: int
-    """The offers' estimated CPU cost (``space.work``); at most ``entry_work_max`` once they are split."""
-    waited: bool = False
-    excess_work: int = 0
-    """What a single offer costs beyond ``entry_work_max``."""
-    footprint_bytes: int = 0
-    measuring: Steps[Footprint] | None = None
-    """The unfinished estimate of the first offer's memory and storage use; a later iteration resumes it."""
-    replaced_bytes: int | None = None
-    """Size of the values that the offers replace, unless counted in ``work``. None until computed."""
-    needs_rewrite: bool = False
-    """True if the part is one offer whose ranges take long to scan (``rewrites``)."""
-    rewriting: tuple[Revision, Steps[RawOffer | Rejected]] | None = None
-    """The unfinished rewrite, and the revision that it is valid for."""
-
-
-@dataclass(slots=True)
-class Proposal:
-    """A log entry ready to be proposed, and the client offers that wait for its verdicts."""
-
-    value: bytes
-    parts: list[_Part]
-    batches: list[list[Any]] = field(default_factory=list)
-    """The decoded batches of ``value``, kept to avoid calling ``unpack_offers`` again."""
-    keys: list[bytes] = field(default_factory=list)
-    """Keys that the entry writes. A later offer that read one of them waits until it is folded."""
-    offers: int = 0
-    work: int = 0
-    """The estimated CPU cost of folding the entry (``journal.space.work``)."""
-    load: int = 0
-    """What the entry counts towards the limit on the work in flight."""
-    is_cost_unknown: bool = False
-    """True if the cost of folding the entry depends on the stored data, as for a range delete."""
-    proposed_at: float = 0.0
-    growth: Growth | None = None
-    """How much the entry may enlarge the values it writes. Computed when a later offer is measured."""
-    puts: Puts | None = None
-    """The same for the keys that it may add to a range or a lease."""
-    key_bytes: tuple[int, int, int] = 0, 0, SLOT_BYTES
-    """The numbers of its parts and keys that were counted, and the most they add to the recent keys."""
-
-
-class _Ahead:
-    """The entries that are not folded yet, the one being built included, and a batch's ``own`` puts."""
-
-    def __init__(self, entries: Sequence[Proposal], space: Space) -> None:
-        self._entries, self._leases = entries, space.leases
-        self.own = Puts()
-
-    def puts(self) -> Iterator[Puts]:
-        for entry in self._entries:
-            entry.puts = entry.puts or Puts()
-            yield entry.puts.follow(entry.batches)
-        yield self.own
-
-    def key_bytes(self) -> int:
-        for entry in self._entries:
-            parts, keys, size = entry.key_bytes
-            size += sum(map(len, entry.keys[keys:])) + KEY_HEAD_BYTES * (len(entry.keys) - keys)
-            for part in entry.parts[parts:]:
-                if part.submission.raw.work >= UNKNOWN:  # it may delete keys that it does not name
-                    size += part.footprint_bytes
-                    for lease in filter(None, map(self._leases.get, part.submission.revoked)):
-                        size += lease.key_bytes + KEY_HEAD_BYTES * len(lease.keys)
-            entry.key_bytes = len(entry.parts), len(entry.keys), size
-        return sum(size for _parts, _keys, size in (entry.key_bytes for entry in self._entries))
 
 
 class Admission:
@@ -224,12 +106,12 @@ class Admission:
         self._space = space
         self._label_of = label_of
         self._limits = limits
-        self._queue = WorkQueue[_Part](limits.entry_work_max)
-        self._backlog = FairQueue[_Part](self._queue.resting)
+        self._queue = WorkQueue[Part](limits.entry_work_max)
+        self._backlog = FairQueue[Part](self._queue.resting)
         self._inflight: dict[Slot, Proposal] = {}
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
-        self._parked: dict[Slot, list[_Part]] = {}
-        self._aside = SetAside[_Part](space)
+        self._parked: dict[Slot, list[Part]] = {}
+        self._aside = SetAside[Part](space)
         self._proposed_work = 0  # since the last step of a long check
         self._checked_for: Submission | None = None  # its other offers may share the last long check
         self._estimator = Estimator(space)
@@ -307,7 +189,7 @@ class Admission:
         submission = Submission(raw, reply, party)
         for lease in submission.revoked:
             self.revoking[lease] += 1
-        part = _Part(submission, None, work)
+        part = Part(submission, None, work)
         if must_wait:
             self._backlog.add(party, raw.client, size, part)
         else:
@@ -325,7 +207,7 @@ class Admission:
             self._queue.resume(party)
         return bool(rested)
 
-    def _enqueue(self, part: _Part) -> None:
+    def _enqueue(self, part: Part) -> None:
         self._queue.add(part.submission.party, part.submission.raw.client, part)
 
     def _take_from_backlog(self) -> None:
@@ -362,7 +244,7 @@ class Admission:
                 seen += 1
                 continue
             if len(part.submission.raw.data) >= LARGE_BATCH_BYTES:
-                if _repeats(part, proposal):
+                if repeats(part, proposal):
                     break
                 if self._park_repeat(part):
                     continue
@@ -430,7 +312,7 @@ class Admission:
             proposal.load *= STEPPED_WEIGHT
         return proposal
 
-    def _would_overtake_expiry(self, part: _Part) -> bool:
+    def _would_overtake_expiry(self, part: Part) -> bool:
         """Return whether the leader's own queued offers end a lease that a client's ``part`` revokes. They
         must go first: an expiry names only an id, and would end the lease that is granted under it next."""
         return part.submission.party is not LEADER and any(
@@ -438,7 +320,7 @@ class Admission:
             for own in self._queue.items_of(LEADER)
         )
 
-    def _rewrite(self, part: _Part, slot: int | None) -> RawOffer | Rejected | None:
+    def _rewrite(self, part: Part, slot: int | None) -> RawOffer | Rejected | None:
         """Advance the rewrite of the first queued offer, and return its result, which is valid only at the
         start of ``slot``. Return None if it is unfinished, must wait for earlier slots to be folded, or has
         been set aside."""
@@ -456,7 +338,7 @@ class Admission:
             if is_unchanged is None:
                 self._dequeue_aside(part, UNKNOWN)  # it has emptied the pipeline
                 # A new part, because the offer must be measured again when it returns.
-                unmeasured = _Part(part.submission, part.indexes, UNKNOWN, waited=part.waited)
+                unmeasured = Part(part.submission, part.indexes, UNKNOWN, waited=part.waited)
                 self._aside.add(part.submission.party, part.submission.sender, offer, unmeasured)
                 return None
             part.rewriting = space.revision, rewritten(offer, is_unchanged, space, self._limits)
@@ -494,7 +376,7 @@ class Admission:
             raw.work >= UNKNOWN and any(offer[RANGES] for offer in raw.offers)
         )
 
-    def _waits_for_check(self, part: _Part) -> bool:
+    def _waits_for_check(self, part: Part) -> bool:
         """Set the first queued part aside if its client is. If it is the checked one, queue the client's
         other parts behind it instead."""
         sender, clients = part.submission.sender, self._aside.clients
@@ -508,7 +390,7 @@ class Admission:
         self._count_again(parts)
         return False
 
-    def _dequeue_aside(self, part: _Part, work: int) -> _Part:
+    def _dequeue_aside(self, part: Part, work: int) -> Part:
         """Remove the first queued part. Its batch stops counting as congestion, which would stall others."""
         self._queue.pop(work)
         submission = part.submission
@@ -518,7 +400,7 @@ class Admission:
             self._backlog.note_answered(submission.party, len(submission.raw.data))
         return part
 
-    def _count_again(self, parts: list[_Part]) -> None:
+    def _count_again(self, parts: list[Part]) -> None:
         """Count the batches of ``parts``, which were set aside, as congestion again."""
         for part in parts:
             if part.submission.is_aside:
@@ -527,17 +409,17 @@ class Admission:
 
     # -- the queue and the slots in flight --------------------------------------
 
-    def _park_repeat(self, part: _Part) -> bool:
+    def _park_repeat(self, part: Part) -> bool:
         """If the first queued batch is a retry of one in flight, set it aside until that one is folded."""
         for slot, proposal in self._inflight.items():
-            if _repeats(part, proposal):
+            if repeats(part, proposal):
                 self._narrow(part, part.indexes or range(len(part.submission.raw.offers)))
                 self._parked.setdefault(slot, []).append(part)
                 self._queue.pop(1)
                 return True
         return False
 
-    def _replaces(self, part: _Part, bytes_max: int) -> int:
+    def _replaces(self, part: Part, bytes_max: int) -> int:
         """Return the bytes that ``part`` overwrites. Above ``bytes_max``, return 0 and have it split."""
         if part.replaced_bytes is None:
             part.replaced_bytes = 0
@@ -551,7 +433,7 @@ class Admission:
                     part.replaced_bytes = size
         return part.replaced_bytes
 
-    def _divide(self, part: _Part, proposal: Proposal) -> bool:
+    def _divide(self, part: Part, proposal: Proposal) -> bool:
         """Split the first queued batch into the offers that fit in one entry and a remainder queued after
         them. A single offer is never split, whatever its cost. Return False if nothing can be proposed
         yet."""
@@ -565,7 +447,7 @@ class Admission:
             return False
         submission, work_max = part.submission, limits.entry_work_max
         indexes = range(len(submission.raw.offers)) if part.indexes is None else part.indexes
-        pending, own, ahead = partial(self._pending, proposal), Growth(), _Ahead(entries, self._space)
+        pending, own, ahead = partial(self._pending, proposal), Growth(), Ahead(entries, self._space)
         work = taken = 0
         for index in indexes:
             offer = submission.raw.offers[index]
@@ -603,7 +485,7 @@ class Admission:
             if work >= work_max:
                 break
         if taken < len(indexes):
-            self._queue.insert([_Part(submission, indexes[taken:], part.work, waited=part.waited)])
+            self._queue.insert([Part(submission, indexes[taken:], part.work, waited=part.waited)])
         if taken < len(indexes) or part.needs_rewrite:
             self._narrow(part, indexes[:taken])
         part.work, part.excess_work = min(work, work_max), max(work - work_max, 0)
@@ -615,7 +497,7 @@ class Admission:
             entry.growth = entry.growth or Growth()
             yield entry.growth.follow(entry.batches)
 
-    def _refuse(self, part: _Part, index: int, limit: str) -> None:
+    def _refuse(self, part: Part, index: int, limit: str) -> None:
         """Replace the offer at ``index``, which exceeds ``limit``, with one that the fold always rejects."""
         raw = part.submission.raw
         offers = list(raw.offers)
@@ -623,13 +505,13 @@ class Admission:
         part.submission.raw = raw._replace(offers=offers)
         self._narrow(part, range(len(offers)) if part.indexes is None else part.indexes)
 
-    def _narrow(self, part: _Part, indexes: Sequence[int]) -> None:
+    def _narrow(self, part: Part, indexes: Sequence[int]) -> None:
         """Restrict a queued part to the offers at ``indexes``. They will be repacked."""
         if part.indexes is None:
             self.waiting_bytes -= len(part.submission.raw.data)
         part.indexes = indexes
 
-    def _check(self, part: _Part, keys: list[bytes]) -> Sequence[int] | None:
+    def _check(self, part: Part, keys: list[bytes]) -> Sequence[int] | None:
         """Answer the offers of ``part`` whose verdict is certain, and postpone those that read a key which an
         in-flight entry writes. Return the indexes of the rest, and add the keys they write to ``keys``. None
         stands for the whole batch, whose packed bytes can then be proposed as they are."""
@@ -658,7 +540,7 @@ class Admission:
                 continue
             slot = _conflicting_slot(offers[index], writers) if may_wait else None
             if slot is not None:
-                parked = _Part(submission, [index], work_of(offers[index]), waited=True)
+                parked = Part(submission, [index], work_of(offers[index]), waited=True)
                 self._parked.setdefault(slot, []).append(parked)
                 continue
             passed.append(index)
@@ -792,24 +674,6 @@ class Admission:
             self.revoking[lease] -= 1
             if not self.revoking[lease]:
                 del self.revoking[lease]
-
-
-def _repeats(part: _Part, proposal: Proposal) -> bool:
-    """Return whether ``proposal`` has a batch that begins with the same offer id as ``part``."""
-    raw = part.submission.raw
-    first = raw.client, raw.offers[part.indexes[0] if part.indexes else 0][SEQUENCE]
-    return bool(raw.client) and any(
-        (batch[CLIENT], batch[OFFERS][0][SEQUENCE]) == first for batch in proposal.batches
-    )
-
-
-def _revoked_by(raw: RawBatch) -> frozenset[int]:
-    return frozenset(
-        mutation[LEASE_ID]
-        for offer in raw.offers
-        for mutation in offer[MUTATIONS]
-        if mutation[KIND] == LEASE_REVOKE
-    )
 
 
 def _within[T](steps: Steps[T], work_max: int) -> T | None:

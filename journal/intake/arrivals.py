@@ -10,9 +10,10 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from journal.errors import JournalError, Overloaded
-from journal.intake.admission import BATCH_WORK, RETRY_AFTER_MS, Reply
+from journal.intake.admission import BATCH_WORK, RETRY_AFTER_MS
 from journal.intake.gate import unpack_batch, unpack_in_steps
 from journal.intake.parties import Holdings, Party, client_of, party_of
+from journal.intake.proposals import Reply
 from journal.intake.work_queue import WorkQueue
 from journal.limits import Limits
 from journal.offers import RawBatch

@@ -27,11 +27,11 @@ from journal.errors import (
     StorageError,
     Unavailable,
 )
-from journal.intake.admission import Reply
 from journal.intake.arrivals import Arrivals, Authorizer
 from journal.intake.footprint import explained
 from journal.intake.gate import unpack_batch
 from journal.intake.parties import party_of
+from journal.intake.proposals import Reply
 from journal.intake.read_barriers import ReadReply
 from journal.model.witness import Witness, check_mark
 from journal.node.applications.clients import ActiveClients

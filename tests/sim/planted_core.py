@@ -10,7 +10,8 @@ from journal.client.router import Router
 from journal.client.submitter import Submitter
 from journal.client.tails import Tail
 from journal.errors import JournalError
-from journal.intake.admission import Admission, Proposal, _conflicting_slot
+from journal.intake.admission import Admission, _conflicting_slot
+from journal.intake.proposals import Proposal
 from journal.node import Node
 from journal.node.lease.clock import LeaseClock, LeaseRecord
 from journal.node.requests.floor import FloorKeeper

@@ -16,8 +16,8 @@ from math import inf
 from typing import Final
 
 from journal.errors import JournalError, Overloaded
-from journal.intake.admission import Reply
 from journal.intake.parties import Holdings
+from journal.intake.proposals import Reply
 from journal.limits import FOLD_SESSION_BYTES_MAX, FOLD_SESSIONS_MAX, KEY_BYTES_MAX
 from journal.node.config import Environment
 from journal.offer_parts import RANGES, SEQUENCE

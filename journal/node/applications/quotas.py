@@ -16,9 +16,9 @@ from math import inf
 from typing import Any, Final
 
 from journal.errors import JournalError, OfferInvalid, Overloaded, QuotaExceeded, RecordDamaged
-from journal.intake.admission import Reply
 from journal.intake.footprint import BYTES_PER_WORK, stand_in
 from journal.intake.gate import unpack_batch
+from journal.intake.proposals import Reply
 from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASES_MAX
 from journal.model import etcd
 from journal.node.applications.charges import (

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from journal.errors import InvalidRequest, JournalError
-from journal.intake.admission import Reply
+from journal.intake.proposals import Reply
 from journal.intake.rewrites import is_rewrite_of
 from journal.offer_parts import KEY, KIND, MUTATIONS, SEQUENCE
 from journal.offers import ADJUST, DELETE, EXPIRED, Verdict, raw_offers

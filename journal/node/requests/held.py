@@ -6,8 +6,9 @@ from functools import partial
 from typing import Final
 
 from journal.errors import JournalError, Overloaded
-from journal.intake.admission import RETRY_AFTER_MS, Reply
+from journal.intake.admission import RETRY_AFTER_MS
 from journal.intake.parties import Holdings, party_of
+from journal.intake.proposals import Reply
 from journal.limits import Limits
 from journal.offers import RawBatch
 from journal.security.policy import Caller

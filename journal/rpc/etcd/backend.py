@@ -9,7 +9,8 @@ from math import inf
 from typing import Final
 
 from journal.errors import JournalError, OfferInvalid, Overloaded, Unavailable
-from journal.intake.admission import RETRY_AFTER_MS, Reply
+from journal.intake.admission import RETRY_AFTER_MS
+from journal.intake.proposals import Reply
 from journal.offers import (
     MORE_KEYS,
     Expired,

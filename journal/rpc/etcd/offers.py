@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from journal.errors import JournalError, OfferInvalid, Overloaded, PermissionDenied, SpaceFull, Unavailable
-from journal.intake.admission import Reply
 from journal.intake.compares import DEFERRED_AT
+from journal.intake.proposals import Reply
 from journal.limits import FOLD_SESSION_WINDOW_OFFERS_MAX
 from journal.offers import WITHDRAWN, DeleteRange, LeaseRevoke, Offer, Put, Verdict, pack_batch, pack_offer
 from journal.rpc.errors import NEVER_PROPOSED

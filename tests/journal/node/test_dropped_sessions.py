@@ -16,7 +16,8 @@ from journal.client import Journal, OfferRejected, connect
 from journal.commits import Commit
 from journal.connection_local import LocalConnector
 from journal.errors import Overloaded, Unavailable
-from journal.intake.admission import Admission, Reply
+from journal.intake.admission import Admission
+from journal.intake.proposals import Reply
 from journal.node import Node
 from journal.node.requests.floor import FLOOR_LABEL, FloorKeeper
 from journal.offers import Offer, Put, RawBatch
