@@ -79,6 +79,9 @@ MEASURED_WORK = 256
 CHECK_STEP_DIVISOR = 4
 """A long check does 1/N of an entry's work in each turn, and as much again as other offers took meanwhile."""
 
+PAUSED_MEASUREMENTS_MAX = 8
+"""How many offers may let others go between the steps of their measurement. Each holds a page of records."""
+
 BATCH_WORK = 8
 """The work of taking in one batch and answering it, besides that of its offers."""
 
@@ -115,6 +118,7 @@ class Admission:
         self._proposed_work = 0  # since the last step of a long check
         self._checked_for: Submission | None = None  # its other offers may share the last long check
         self._estimator = Estimator(space)
+        self._paused: list[Part] = []  # includes all whose measurement has let others go between
         self._load = 0  # of the entries in flight
         self._pace: DiskPace | None = None  # only while the disks are behind
         self._offers_held, self._bytes_held = Holdings(), Holdings()
@@ -464,11 +468,13 @@ class Admission:
             if footprint is None:
                 if taken:
                     break
+                paused = [other for other in self._paused if other.measuring is not None]
                 part.measuring = steps
                 # Others may go between, unless they could enlarge the values that the offer computes, or
                 # take over the checker that holds its result.
                 computes = any(change[KIND] in (ADJUST, SET_ADD, SET_REMOVE) for change in offer[MUTATIONS])
-                if not computes and part is not self._aside.checked:
+                if not computes and part is not self._aside.checked and len(paused) < PAUSED_MEASUREMENTS_MAX:
+                    self._paused = [*paused, part]
                     self._queue.charge(work_max)
                 return False
             cost = OFFER if is_decided else footprint.work
@@ -573,6 +579,8 @@ class Admission:
         """Reply with the verdicts of ``folded.slot``, and requeue the offers that waited for that slot."""
         slot = folded.slot
         self._is_held = False
+        if self._paused:
+            self._paused = [part for part in self._paused if part.measuring is not None]
         if self._aside.check is not None:
             self._aside.check.folded(folded)
         proposal = self._inflight.pop(slot, None)
@@ -617,6 +625,7 @@ class Admission:
         self._is_held = False
         self.waiting_bytes = self._load = 0
         self._parked.clear()
+        self._paused.clear()
         self._inflight.clear()
         self._writers.clear()
         self.failed.extend(failed.values())

@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from journal.errors import Overloaded
-from journal.intake.admission import PIPELINE_ENTRIES, STEPPED_WEIGHT
+from journal.intake.admission import PAUSED_MEASUREMENTS_MAX, PIPELINE_ENTRIES, STEPPED_WEIGHT
 from journal.intake.arrivals import Arrivals
 from journal.intake.compares import Compare, deferred
 from journal.intake.compares import Test as Comparison
@@ -97,6 +97,19 @@ def test_small_write_goes_between_the_steps_that_measure_a_large_deletion() -> N
     leader.propose()
     leader.fold()
     assert (small, deleted) == ([2], [3])
+
+
+def test_few_deletions_are_measured_at_a_time_however_many_parties_send_one() -> None:
+    leader = Leader(SMALL)
+    send(leader, "greedy", filling(1_000))
+    leader.propose()
+    leader.fold()
+    for number in range(3 * PAUSED_MEASUREMENTS_MAX):
+        send(leader, f"greedy {number}", Offer((DeleteRange(*RANGE),)))
+    measured = []
+    while leader.admission.next_entry(0) is None:
+        measured.append(sum(part.measuring is not None for part in leader.admission._queue))
+    assert max(measured) == PAUSED_MEASUREMENTS_MAX + 1
 
 
 def test_parties_get_equal_work_however_many_clients_they_have() -> None:
