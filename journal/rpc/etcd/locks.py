@@ -187,7 +187,8 @@ class Contender:
             try:
                 return await self._call(name, request)
             except CallFailed as failure:
-                is_refused = self._needs_leader and not self._api.backend.has_leader
+                backend = self._api.backend
+                is_refused = backend.node.is_removed or (self._needs_leader and not backend.has_leader)
                 may_pass = failure.status == Status.UNAVAILABLE or failure.text == _OVERLOADED
                 if not may_pass or is_refused or self._edge.closing.done():
                     raise

@@ -235,6 +235,21 @@ def test_a_waiter_reads_again_after_finding_no_leader(node, monkeypatch):
     assert waiting.result().key and not failures
 
 
+@on_a_node
+def test_a_waiter_does_not_read_again_at_a_removed_node(node, monkeypatch):
+    async def call(self, name, request):
+        if name == "KV/Txn" and request.compare and not request.failure:
+            monkeypatch.setattr(type(node.here.node), "is_removed", True)
+            raise Error.NO_LEADER.failure()
+        return await original(self, name, request)
+
+    original = locks.Contender._call
+    node.etcd(LockRequest(name=b"l"))
+    monkeypatch.setattr(locks.Contender, "_call", call)
+    waiting = queued(node.etcd, LockRequest(name=b"l", lease=grant(node.etcd)))
+    assert waiting.exception().code() == grpc.StatusCode.UNAVAILABLE
+
+
 @pytest.mark.parametrize(("kind", "word"), [(LockRequest, "mutex"), (CampaignRequest, "election")])
 @on_a_node
 def test_a_waiter_fails_as_soon_as_its_lease_ends(node, kind, word):
