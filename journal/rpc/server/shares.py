@@ -24,8 +24,8 @@ CURRENT_BYTES_MAX: Final = 1024 * 1024
 """A tail or watch that lags by more bytes than this is served from the catch-up time slice."""
 STEP_COST_S_MAX: Final = 0.25
 """Cap on the time charged for one step, since the process may have been suspended during it."""
-HELD_PAUSE_FACTOR: Final = 9
-"""While all writes wait for one expensive slot, a slice is followed by a pause this many times as long."""
+SKIPPED_SLICES_MAX: Final = 9
+"""While all writes wait for one expensive slot, readers leave it this many slices for each of their own."""
 SEND_S_PER_BYTE: Final = 4e-9
 """Estimated time per response byte for framing, encrypting and writing, which happen after a read."""
 SLOW_STEP_S: Final = 0.0003
@@ -127,14 +127,14 @@ class Share:
             step.result.exception()  # otherwise asyncio logs it if the reader has gone
 
     def _end_slice(self) -> None:
-        pause_s = self._used_s if self._pauses else 0
-        if self._writes_wait():
-            pause_s = max(pause_s, HELD_PAUSE_FACTOR * self._slice_s)
         # Even without a pause it is a timer, which runs after the callbacks of the next poll.
-        self._loop.call_later(pause_s, self._begin_slice)
+        self._loop.call_later(self._used_s if self._pauses else 0, self._begin_slice)
         self._is_exhausted, self._used_s = True, 0.0
 
-    def _begin_slice(self) -> None:
+    def _begin_slice(self, skipped: int = 0) -> None:
+        if skipped < SKIPPED_SLICES_MAX and self._writes_wait():
+            self._loop.call_later(self._slice_s, self._begin_slice, skipped + 1)
+            return
         if self._pauses and self._used_s > self._slice_s:  # charged during the pause
             self._end_slice()
             return

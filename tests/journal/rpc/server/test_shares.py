@@ -80,6 +80,14 @@ async def test_readers_leave_most_of_the_time_to_a_fold_for_which_all_writes_wai
 
 
 @on_virtual_time
+async def test_readers_go_on_as_soon_as_that_fold_has_ended(shares, clock):
+    clock.writes_wait = True
+    asyncio.get_running_loop().call_later(SCAN_SLICE_S + 3 * STEP_S, setattr, clock, "writes_wait", False)
+    await read(shares.scans, clock, steps=10)
+    assert clock.now == pytest.approx(10 * STEP_S + SCAN_SLICE_S)
+
+
+@on_virtual_time
 async def test_slightly_lagging_reader_overtakes_far_lagging_ones(shares, clock):
     others = many_readers(shares.catch_up, clock)
     await asyncio.sleep(0)
