@@ -140,17 +140,20 @@ class Backend:
         *,
         caller: Caller = NOBODY,
         is_scan: bool = False,
+        is_read: bool = False,
     ) -> T:
         """Run the generator that ``begin`` makes to its end, yielding to the event loop between steps, and
         return its value. After a multi-step run, also wait for send buffer space for that value.
-        ``size`` returns the bytes that it has so far."""
+        ``size`` returns the bytes that it has so far. A read waits for its client (``Edge.read_paced``)."""
         results: list[T] = []
         steps = begin()
 
         def first_step() -> None:
             nonlocal steps
             _run_steps(steps, results)
-            if not results and self._long_reads_begun >= LONG_READS_HOLDING_MAX:
+            if results:
+                self.edge.note_built(size())
+            elif self._long_reads_begun >= LONG_READS_HOLDING_MAX:
                 steps = begin()
 
         async def more_steps(bytes_max: float) -> None:
@@ -159,8 +162,8 @@ class Backend:
                 self.node.check_readable()
                 _run_steps(steps, results)
 
-        if is_scan:  # later steps are limited by ``LONG_READS_MAX``
-            await self.edge.read_in_share(0, first_step)
+        if is_read:  # later steps are limited by ``LONG_READS_MAX``
+            await self.edge.read_paced(caller, first_step, None if is_scan else self._small_reads)
         else:
             await self._small_reads.run(caller, first_step)
         if not results:

@@ -134,8 +134,9 @@ class Kv:
             self._backend.sign(response.header, revision)
             return long if long and long.has_parts else response
 
+        is_read = revision == before.revision
         return await self._backend.run(
-            build, lambda: max(budget.used, budget.sorting), caller=caller, is_scan=is_scan
+            build, lambda: max(budget.used, budget.sorting), caller=caller, is_scan=is_scan, is_read=is_read
         )
 
     async def compact(self, request: pb.CompactionRequest, caller: Caller) -> pb.CompactionResponse:

@@ -31,9 +31,9 @@ from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.held_runs import HeldRuns
-from journal.rpc.server.reply_pacing import ReplyPacing
+from journal.rpc.server.reply_pacing import LARGE_REPLY_BYTES, ReplyPacing
 from journal.rpc.server.send_budget import BUDGET_DIVISOR, SendBudget, SlowReaders
-from journal.rpc.server.shares import ReaderShares
+from journal.rpc.server.shares import ReaderShares, SmallReads
 from journal.security.audit import Audit
 from journal.security.policy import Caller
 from journal.status import Counters
@@ -283,6 +283,27 @@ class Edge:
                 )
         else:
             raise InvalidRequest("consistency", f"{consistency} is not a known value")
+
+    async def read_paced[T](
+        self, caller: Caller, step: Callable[[], T], small: SmallReads | None = None
+    ) -> T:
+        """Run a read's ``step``, in the scans' slice or as a ``small`` one, once its client has taken the
+        large responses before it. That is checked as it begins, since those may have been queued with it."""
+        must_wait = self.replies.must_wait
+
+        def unless_unread() -> tuple[T] | None:
+            return None if must_wait(caller) else (step(),)
+
+        result = await (small.run(caller, unless_unread) if small else self.read_in_share(0, unless_unread))
+        if result is not None:
+            return result[0]
+        async with self.replies.turn(caller):
+            return await self.read_in_share(0, step)
+
+    def note_built(self, size: int) -> None:
+        """Count a response that a read's step has built. None of a slice's is sent before the slice ends."""
+        if size > LARGE_REPLY_BYTES:
+            self.shares.scans.charge_sending(size)
 
     async def await_reader(self, caller: Caller) -> None:
         """After a read's barrier, wait until its client has taken the large responses before it."""

@@ -111,18 +111,8 @@ class Service:
         check_keys("keys", request.keys, KEY_BYTES_MAX)
         at = Revision(request.at) if request.HasField("at") else None
         await self._await_barrier(at, request.consistency, request.at_least)
-        edge, replies = self._edge, self._edge.replies
-        run = (
-            partial(self._small_reads.run, caller)
-            if len(request.keys) <= _FEW_KEYS
-            else partial(edge.read_in_share, 0)
-        )
-        # Checked when the read runs: while it was queued, the reads before it may have been answered.
-        reply = await run(lambda: None if replies.must_wait(caller) else self._get(request, at))
-        if reply is not None:
-            return reply
-        async with replies.turn(caller):
-            return await edge.read_in_share(0, partial(self._get, request, at))
+        small = self._small_reads if len(request.keys) <= _FEW_KEYS else None
+        return await self._edge.read_paced(caller, partial(self._get, request, at), small)
 
     def _get(self, request: pb.GetRequest, at: Revision | None) -> pb.GetReply:
         revision = self._readable(at)
@@ -137,6 +127,7 @@ class Service:
                     f"the values are over get_bytes_max={self._edge.limits.get_bytes_max}: get fewer keys",
                 )
             pack_record(key, record, create=add)
+        self._edge.note_built(self._edge.limits.get_bytes_max - bytes_left)
         return reply
 
     async def scan(self, request: pb.ScanRequest, _caller: Caller) -> pb.ScanReply:
@@ -259,8 +250,7 @@ class Service:
 
     async def lease_info(self, request: pb.LeaseInfoRequest, caller: Caller) -> pb.LeaseInfoReply:
         await self._edge.barrier(request.consistency, request.at_least)
-        await self._edge.await_reader(caller)
-        return await self._edge.read_in_share(0, partial(self._lease_info, request, caller))
+        return await self._edge.read_paced(caller, partial(self._lease_info, request, caller))
 
     def _lease_info(self, request: pb.LeaseInfoRequest, caller: Caller) -> pb.LeaseInfoReply:
         space = self._node.space
@@ -272,6 +262,7 @@ class Service:
             keys = list(filter(caller.grant.has, keys))
         sizes = list(accumulate(map(len, keys)))
         count = max(bisect_right(sizes, request.limit_bytes), 1) if request.limit_bytes else len(keys)
+        self._edge.note_built(sizes[count - 1] if sizes else 0)
         return pb.LeaseInfoReply(
             lease=request.lease,
             ttl_ms=lease.ttl_ms,

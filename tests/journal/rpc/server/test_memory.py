@@ -188,6 +188,32 @@ async def test_burst_of_large_reads_is_answered_as_fast_as_its_client_reads(meth
     assert len(buffered) == 60 and max(buffered) < 200 * KIB
 
 
+@pytest.mark.parametrize(
+    ("method", "read"),
+    [
+        (methods.GET, pb.GetRequest(keys=[b"etcd/k", *(b"absent/%d" % number for number in range(300))])),
+        (METHODS["KV/Range"], etcd_pb2.RangeRequest(key=b"k", range_end=b"l")),
+    ],
+    ids=["native", "etcd"],
+)
+@guest
+async def test_large_reads_that_were_queued_together_are_not_answered_together(method, read, monkeypatch):
+    async def burst():
+        scans = here.server.edge.shares.scans
+        scans._is_exhausted = True
+        replies = asyncio.gather(*[here.call_here(method, read) for _ in range(30)])
+        while len(scans._waiting) < 30:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        scans._begin_slice()
+        assert sum(step.done() for step in scans._waiting) == 1
+        assert all(reply.ByteSize() > 50 * KIB for reply in await replies)
+
+    monkeypatch.setattr("journal.rpc.server.shares.SEND_S_PER_BYTE", 1e-6)  # one response fills a slice
+    async with served(etcd=True) as here:
+        await here.put(b"etcd/k", bytes(50 * KIB))
+        await bridge.host().run(burst)
+
+
 @pytest.mark.parametrize("api", ["native", "etcd"])
 @guest
 async def test_readers_that_stall_within_a_large_commit_lose_their_streams(api, monkeypatch):
