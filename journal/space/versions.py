@@ -73,6 +73,11 @@ TOMBSTONES_CACHED_MAX: Final = 16_384
 """The newest tombstones, which stay in the cache. Most deleted keys are never read again."""
 LARGE_BYTES: Final = 4_096
 """Loading a record of this size evicts others at once. Smaller ones wait for ``Versions.trim``."""
+USUAL_BYTES, EXCESS_BYTES_MAX = 256, 128 * 1024 * 1024
+"""The cache holds this much a record, and the second amount on top. Its whole limit is for many small
+records: large ones gain less from it, and come when the node's queues are full too."""
+EXCESS_EVICTIONS_MAX: Final = 1_024
+"""Records that one call evicts for that, since a million small ones may be older than the large ones."""
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 """Bytes of records after which ``Versions.rows`` and a step of compaction end."""
 
@@ -549,10 +554,13 @@ class Versions:
         """Drop records of the old generation until the cache is within its limits; return whether it is.
         Unflushed records move to the young generation instead, because reads find them only in the cache."""
         young, old, flushed = self.young, self._old, self.flushed_revision
+        evictions = 0
         while (
-            len(young) + len(old) > self._cache_records_max
-            or self._young_bytes + self._old_bytes > self._cache_bytes_max
+            (count := len(young) + len(old)) > self._cache_records_max
+            or (cached_bytes := self._young_bytes + self._old_bytes) > self._cache_bytes_max
+            or (cached_bytes > EXCESS_BYTES_MAX + count * USUAL_BYTES and evictions < EXCESS_EVICTIONS_MAX)
         ):
+            evictions += 1
             if not old:
                 return False
             key, record = old.popitem()

@@ -313,6 +313,18 @@ def test_cache_counts_the_keys_that_were_not_found() -> None:
     assert payload_bytes(world.space.versions) <= 104_000
 
 
+@pytest.mark.parametrize(("value_bytes", "cached"), [(100, 200), (10_000, 3)])
+def test_cache_holds_fewer_bytes_of_large_records_than_of_small_ones(value_bytes, cached, monkeypatch):
+    monkeypatch.setattr("journal.space.versions.EXCESS_BYTES_MAX", 30_000)
+    world = World()
+    for number in range(200):
+        world.offer(put(b"k%03d" % number, bytes(value_bytes)))
+    world.flush()
+    versions = world.space.versions
+    versions.trim()
+    assert len(versions.young) + len(versions._old) == cached
+
+
 def test_reading_large_values_in_one_step_stays_near_the_limit_of_the_cache() -> None:
     world = World(cache_bytes_max=100_000)
     keys = tuple(b"k%03d" % number for number in range(200))
