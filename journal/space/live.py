@@ -54,11 +54,14 @@ REPLAY_KEY_BYTES: Final = 2_048
 """This many bytes of log count as one more changed key, because looking up a key reads its value."""
 REINDEX_ROWS_MAX: Final = 1_024
 REINDEX_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The records (``REINDEX_ROWS_MAX``), and their bytes, that one step of reindexing reads."""
+"""The records (``REINDEX_ROWS_MAX``), and their bytes, that one step of reindexing reads. The bytes include
+the deleted values that its iterator passes."""
 REINDEX_ROWS_PER_DELETION: Final = 4
 """A slot reindexes this many records for each key that it deletes, to keep up with any load."""
 WEIGHTS_BYTES_MAX: Final = 8 * 1024 * 1024
 """The memory for the keys of large deleted values, which are remembered until their spans are reindexed."""
+WEIGHTS_PER_RECORD: Final = 8
+"""Passing this many times ``spans.DELETION_BYTES`` of deleted values costs as much as reading a record."""
 PART_SPANS: Final = 32
 """The spans that one part of a read may pass, beyond those that its keys should fill."""
 SORTED_TOGETHER: Final = 16 * ROWS_TOGETHER
@@ -335,7 +338,7 @@ class LiveKeys:
         return bool(self._to_reindex)
 
     def reindex(self, rows_max: int = REINDEX_ROWS_MAX) -> int:
-        """Reindex the start of a waiting span; return how many records it read. Raises ``RecordDamaged``."""
+        """Reindex the start of a waiting span; return the work, in records. Raises ``RecordDamaged``."""
         span = next(iter(self._to_reindex))
         rows, end = self._read(span.start, span.end, min(rows_max, REINDEX_ROWS_MAX))
         weights = {key: self._weights.pop(key) for key, _record in rows if key in self._weights}
@@ -347,7 +350,7 @@ class LiveKeys:
         if end != span.end:
             pieces.append(spans.unindexed(end, span.end))
         self._reshape(bisect_left(self._starts, span.start), pieces)
-        return 1 + len(rows)
+        return 1 + len(rows) + sum(weights.values()) // WEIGHTS_PER_RECORD
 
     def _read(self, start: bytes, end: bytes, rows_max: int) -> tuple[list[Row], bytes]:
         """Return the first records of a range, with all tombstones, and the key up to which they reach."""
@@ -359,7 +362,7 @@ class LiveKeys:
             if len(rows) == rows_max or size > REINDEX_BYTES_MAX:
                 return rows, row[0]
             rows.append(row)
-            size += len(row[1][PAYLOAD])
+            size += len(row[1][PAYLOAD]) + spans.DELETION_BYTES * self._weights.get(row[0], 0)
         return rows, end
 
     def _reshape(self, index: int, pieces: list[Span]) -> None:

@@ -930,3 +930,16 @@ def test_scrub_finds_a_span_that_would_hide_a_key(fault: str) -> None:
     world.storage.write_now([(spans.span_key(span.start), spans.pack_span(span))], sync=True)
     errors = scrubbed(world.storage)
     assert errors and all(fault in error for error in errors)
+
+
+def test_step_of_reindexing_passes_few_large_deleted_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "REINDEX_BYTES_MAX", 100_000)
+    world, keys = World(), [b"k%03d" % number for number in range(100)]
+    for key in keys:
+        commit(world, [Put(key, bytes(10_240))])
+    index_all(world)
+    commit(world, [Delete(key) for key in keys])
+    index, works = world.space.versions.live, []
+    while index.needs_reindex:
+        works.append(index.reindex())
+    assert len(works) == 10 and min(works) > 30
