@@ -6,8 +6,6 @@ import json
 import os
 from typing import Any
 
-import grpc
-
 from journal import limits
 from journal.node.applications import quotas
 from journal.rpc.etcd import api, backend, checks, keys, plan, view, watch
@@ -18,7 +16,7 @@ from tests.journal.limits.nodes import KIB, MIB, Nodes, numbered
 from tests.journal.limits.of_state import grant
 from tests.journal.limits.table import row
 from tests.support.journal.etcd import txn
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import DEADLINE_S
 
 RESPONSE_MIB = EdgeLimits().etcd_response_bytes_max // MIB
 ALMOST_MIB = bytes(MIB - KIB)
@@ -162,17 +160,12 @@ def leases_of_etcd(nodes: Nodes) -> None:
 
 @row("Replaced or deleted by one request", is_costly=True)
 def deleted_by_a_request(nodes: Nodes) -> None:
-    *_others, last = numbered(b"deleted/", plan.DELETED_KEYS_MAX + 1)
     nodes.fill(numbered(b"etcd/deleted/", plan.DELETED_KEYS_MAX + 1), bytes(2_500))
     nodes.await_idle()
     with nodes.refusal(f"over {plan.DELETED_KEYS_MAX} keys"):
         nodes.etcd(pb.DeleteRangeRequest(**under(b"deleted")))
     nodes.etcd(pb.DeleteRangeRequest(key=next(numbered(b"deleted/", 1))))
-    try:
-        assert nodes.etcd(pb.DeleteRangeRequest(**under(b"deleted"))).deleted == plan.DELETED_KEYS_MAX
-    except grpc.RpcError as error:  # a busy machine needs longer than etcd's deadline, and must still finish
-        assert error.details() == "etcdserver: request timed out"
-    until(lambda: not nodes.journal.get(b"etcd/" + last))
+    assert nodes.etcd(pb.DeleteRangeRequest(**under(b"deleted"))).deleted == plan.DELETED_KEYS_MAX
 
 
 @row("Per node", is_costly=True)
