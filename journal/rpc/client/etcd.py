@@ -108,13 +108,19 @@ class EtcdClient:
 
     def grant(self, lease: int, ttl_s: int) -> int:
         """Grant ``lease``, or renew it if it exists; return its TTL."""
-        try:
-            request = pb.LeaseGrantRequest(ID=lease, TTL=ttl_s)
-            return self._unary("Lease/LeaseGrant", request, pb.LeaseGrantResponse.FromString).TTL
-        except EtcdFailed as error:
-            if "lease already exists" not in error.reason:
-                raise
-        return self.renew([lease])[0] or self.grant(lease, ttl_s)
+        request, deadline = pb.LeaseGrantRequest(ID=lease, TTL=ttl_s), time.monotonic() + self._timeout_s
+        while True:
+            try:
+                return self._unary("Lease/LeaseGrant", request, pb.LeaseGrantResponse.FromString).TTL
+            except EtcdFailed as error:
+                if "lease already exists" not in error.reason:
+                    raise
+            if left_s := self.renew([lease])[0]:
+                return left_s
+            if time.monotonic() > deadline:
+                reason = f"the lease {lease:x} can be neither renewed nor granted again"
+                raise EtcdFailed(self.name, grpc.StatusCode.DEADLINE_EXCEEDED, reason)
+            time.sleep(RETRY_S_MIN)  # it has expired, and is about to end
 
     def renew(self, leases: Iterable[int]) -> list[int]:
         """Renew ``leases``; return their TTLs, or 0 for those that have ended."""

@@ -163,9 +163,12 @@ class Leases:
             if response.TTL >= 0:
                 response.grantedTTL = lease.ttl_ms // 1000
             if response.TTL >= 0 and request.keys:
-                await self._edge.await_reader(caller)
-                await self._edge.read_in_share(0, lambda: response.keys.extend(_visible(lease.keys, caller)))
+                await self._edge.read_paced(caller, lambda: self._add_keys(response, lease.keys, caller))
         return response
+
+    def _add_keys(self, response: pb.LeaseTimeToLiveResponse, bound: Iterable[bytes], caller: Caller) -> None:
+        response.keys.extend(visible := _visible(bound, caller))
+        self._edge.note_built(sum(map(len, visible)))
 
     async def list(self, _request: pb.LeaseLeasesRequest, caller: Caller) -> pb.LeaseLeasesResponse:
         backend = self._backend

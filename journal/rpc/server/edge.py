@@ -305,12 +305,6 @@ class Edge:
         if size > LARGE_REPLY_BYTES:
             self.shares.scans.charge_sending(size)
 
-    async def await_reader(self, caller: Caller) -> None:
-        """After a read's barrier, wait until its client has taken the large responses before it."""
-        if self.replies.must_wait(caller):
-            await self.replies.wait(caller)
-            self.node.check_readable()
-
     async def finish_deferred_fold(self) -> None:
         """Wait until this node has folded the entries that it has learned but set aside, if any."""
         if self.node.is_fold_deferred:

@@ -221,6 +221,14 @@ def test_no_stream_must_renew_all_leases_within_one_timeout(leased, servers, mon
         assert etcd.renew([1, 3, 2]) == [600, 0, 600] and len(streams) == 2
 
 
+def test_lease_that_is_never_renewed_and_never_ends_is_reported(sides, servers, monkeypatch):
+    monkeypatch.setattr(EtcdClient, "renew", lambda _server, _leases: [0])
+    with closing(EtcdClient("etcd", [etcd_channel(servers[0], None)], 1)) as etcd:
+        assert etcd.grant(0x2A, 600) == 600
+        with pytest.raises(EtcdFailed, match="etcd: the lease 2a can be neither renewed nor granted again"):
+            etcd.grant(0x2A, 600)
+
+
 def test_way_back_deletes_no_key_that_was_never_copied(sides):
     copy, etcd, _node = sides
     etcd.put(b"app/a")

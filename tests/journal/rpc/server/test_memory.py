@@ -193,11 +193,18 @@ async def test_burst_of_large_reads_is_answered_as_fast_as_its_client_reads(meth
     [
         (methods.GET, pb.GetRequest(keys=[b"etcd/k", *(b"absent/%d" % number for number in range(300))])),
         (METHODS["KV/Range"], etcd_pb2.RangeRequest(key=b"k", range_end=b"l")),
+        (METHODS["Lease/LeaseTimeToLive"], etcd_pb2.LeaseTimeToLiveRequest(ID=7, keys=True)),
     ],
-    ids=["native", "etcd"],
+    ids=["native", "etcd", "etcd's lease"],
 )
 @guest
 async def test_large_reads_that_were_queued_together_are_not_answered_together(method, read, monkeypatch):
+    async def bind_keys():
+        await here.call_here(METHODS["Lease/LeaseGrant"], etcd_pb2.LeaseGrantRequest(ID=7, TTL=600))
+        for number in range(26):
+            key = b"bound/%d" % number + bytes(2 * KIB)
+            await here.call_here(METHODS["KV/Put"], etcd_pb2.PutRequest(key=key, lease=7))
+
     async def burst():
         scans = here.server.edge.shares.scans
         scans._is_exhausted = True
@@ -211,6 +218,7 @@ async def test_large_reads_that_were_queued_together_are_not_answered_together(m
     monkeypatch.setattr("journal.rpc.server.shares.SEND_S_PER_BYTE", 1e-6)  # one response fills a slice
     async with served(etcd=True) as here:
         await here.put(b"etcd/k", bytes(50 * KIB))
+        await bridge.host().run(bind_keys)
         await bridge.host().run(burst)
 
 
