@@ -3,7 +3,7 @@
 * ``fold``: ``Space``, and the function that applies an entry to it.
 * ``attempt``, ``conditions``, ``mutations``: deciding one offer. ``plain``: the fast path for simple puts.
 * ``versions``, ``record``: versioned keys. ``older``, ``unstored``: versions that are read from the log.
-* ``moves``: large old values, which reach the history after their slot.
+* ``cache``: current records in memory. ``moves``: large old values, which reach the history after their slot.
 * ``passes``: the hot loops of readers that catch up.
 * ``slots``, ``sessions``, ``leases``, ``recent``: the other state that deterministic decisions depend on.
 * ``sizes``: the stored bytes under applications' prefixes.

@@ -1,4 +1,4 @@
-"""The versioned keys: current records, older versions, and the cache over storage. PURE.
+"""The versioned keys: current records and older versions. PURE.
 
 Every key that exists has a *current* record: its creation and modification revisions, version number,
 lease and value. A deletion leaves a *tombstone* as the current record. When a key is modified, its
@@ -17,7 +17,7 @@ modifications ago takes log2(n) gets, and the trail costs log2(n) / 2 numbers pe
 Compaction is invisible to reads: at or after the compaction revision no trail leads to a record that
 ended before it, and an older tombstone is treated as absent whether or not it has been removed.
 
-A read consults three layers, newest first: folded slots that are not yet flushed, a cache, and
+A read consults three layers, newest first: folded slots that are not yet flushed, a ``cache``, and
 storage, which temporarily has an outdated version of some keys (``unstored``). Records are plain tuples
 (``Stored``), because the fold creates one for every mutation.
 """
@@ -28,10 +28,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from heapq import merge
 from itertools import chain, islice
-from typing import Final
+from typing import Final, override
 
 from journal.errors import RecordDamaged
 from journal.space import copies, plain
+from journal.space.cache import RecordCache
 from journal.space.live import LiveKeys
 from journal.space.moves import Move
 from journal.space.older import Heads, OlderVersions, Page, PlaceOf, first_page
@@ -71,13 +72,6 @@ HISTORY_GET_BYTES: Final = 4_096
 """A lookup in the history decodes a block of LevelDB."""
 TOMBSTONES_CACHED_MAX: Final = 16_384
 """The newest tombstones, which stay in the cache. Most deleted keys are never read again."""
-LARGE_BYTES: Final = 4_096
-"""Loading a record of this size evicts others at once. Smaller ones wait for ``Versions.trim``."""
-USUAL_BYTES, EXCESS_BYTES_MAX = 256, 128 * 1024 * 1024
-"""The cache holds this much a record, and the second amount on top. Its whole limit is for many small
-records: large ones gain less from it, and come when the node's queues are full too."""
-EXCESS_EVICTIONS_MAX: Final = 1_024
-"""Records that one call evicts for that, since a million small ones may be older than the large ones."""
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 """Bytes of records after which ``Versions.rows`` and a step of compaction end."""
 
@@ -138,7 +132,7 @@ class SlotChanges:
         return self._ended[key, end], True
 
 
-class Versions:
+class Versions(RecordCache):
     """The multi-version store of the key space. Revisions are assigned by the fold, not here."""
 
     def __init__(
@@ -151,26 +145,15 @@ class Versions:
         place_of: PlaceOf,
         recent: RecentKeys | None = None,
     ) -> None:
+        super().__init__(cache_records_max, cache_bytes_max)
         self._place_of = place_of
         self._read_from(reader)
-        self._cache_records_max = cache_records_max
-        self._cache_bytes_max = cache_bytes_max
-        # The cache has two generations, and a key is in at most one. A used record moves to the young one.
-        # Eviction takes one record at a time from the old one; when that is empty, the young one becomes
-        # old. So a hit needs no bookkeeping, and no operation visits many records at once.
-        self.young: dict[bytes, Stored] = {}
-        self._old: dict[bytes, Stored] = {}
-        self._young_bytes = 0  # of keys and payloads; slightly too high if a put replaced a tombstone
-        self._old_bytes = 0
-        self._large: deque[bytes] = deque()  # large records that were loaded above the limit since ``trim``
-        self.bytes_loaded = 0
-        """A running total of the large records that were read from storage, by which a fold bounds a step."""
         self._unflushed: deque[SlotChanges] = deque()
         self._uncached: deque[SlotChanges] = deque()  # the oldest of those; their records may be uncached
         self.unstored = DeferredWrites(late_bytes)
         self.live = LiveKeys(partial(self._rows, extra=()), self._keep, recent or RecentKeys())
         self._tombstones: deque[tuple[bytes, int]] = deque()  # each key with the revision that deleted it
-        self.flushed_revision = self._history_gets = 0
+        self._history_gets = 0
         self._cursor = HISTORY  # compaction has removed all history before it
 
     def restore(self, state: State) -> None:
@@ -192,36 +175,6 @@ class Versions:
 
     # -- current records --------------------------------------------------------
 
-    def current(self, key: bytes) -> Stored:
-        """Return the current record of ``key``, maybe a tombstone or ``ABSENT``."""
-        return self.young.get(key) or self.load(key)
-
-    def load(self, key: bytes) -> Stored:
-        """Return the current record of a key that missed the cache's young generation, and add it there."""
-        record = self._old.pop(key, None)
-        if record is None:
-            record = self._stored(key)
-            size = len(key) + len(record[PAYLOAD])
-            if size >= LARGE_BYTES:
-                self._make_room(key, size)
-        else:
-            size = len(key) + len(record[PAYLOAD])
-            self._old_bytes -= size
-        self.young[key] = record
-        self._young_bytes += size
-        return record
-
-    def _make_room(self, key: bytes, size: int) -> None:
-        """Evict records for a large one, without replacing the dict ``young``. The last few that were loaded
-        stay, because the fold relies on finding those of the offer that it is applying."""
-        self.bytes_loaded += size
-        if not self._evict():
-            self._large.append(key)
-            if len(self._large) > plain.PUTS_MAX:
-                oldest = self._large.popleft()
-                if self.young.get(oldest, ABSENT)[MODIFIED] <= self.flushed_revision:
-                    self._uncache(oldest)
-
     def leave_in_storage(self, key: bytes, record: Stored) -> bool:
         """Drop the current ``record`` of ``key`` from memory if storage has it; return whether it does."""
         is_stored = record[MODIFIED] <= self.flushed_revision and key not in self.unstored.records
@@ -229,8 +182,8 @@ class Versions:
             self._uncache(key)
         return is_stored
 
+    @override
     def _stored(self, key: bytes) -> Stored:
-        """Return the current record of a key that is not in the cache."""
         if self._uncached:
             for slot in reversed(self._uncached):
                 if key in slot.changed:
@@ -350,12 +303,6 @@ class Versions:
         ):
             return False
         return self.live.deletions_between(listed[0], listed[-1]) <= ITERATED_DELETIONS_MAX * len(listed)
-
-    def _keep(self, key: bytes, record: Stored) -> None:
-        """Cache the current ``record`` of a key that has just been listed."""
-        if key not in self.young and key not in self._old:
-            self.young[key] = record
-            self._young_bytes += len(key) + len(record[PAYLOAD])
 
     # -- older versions ---------------------------------------------------------
 
@@ -526,50 +473,10 @@ class Versions:
                     self._tombstones.append((key, end))
         return cached_bytes
 
-    def _add_to_cache(self, changed: dict[bytes, Stored]) -> int:
-        """Put ``changed`` into the cache's young generation; return the payload bytes replaced there."""
-        for key in changed.keys() & self._old.keys():
-            self._uncache(key)
-        young = self.young
-        self._young_bytes += sum([len(key) for key in changed if key not in young])
-        cached_bytes = sum([len(young[key][PAYLOAD]) for key in changed.keys() & young.keys()])
-        young.update(changed)
-        return cached_bytes
-
     def _empty_cache(self) -> None:
         """Clear the cache. Unflushed records are looked up in their slots until they are flushed."""
-        self.young, self._young_bytes = {}, 0
-        self._old, self._old_bytes = {}, 0
+        self._uncache_all()
         self._uncached = self._unflushed.copy()
-
-    def trim(self) -> None:
-        """Evict down to the cache limits. This may replace the dict ``young``, so keep no reference to it."""
-        if not self._evict():
-            self._large.clear()
-            self._old, self._old_bytes = self.young, self._young_bytes
-            self.young, self._young_bytes = {}, 0
-            self._evict()
-
-    def _evict(self) -> bool:
-        """Drop records of the old generation until the cache is within its limits; return whether it is.
-        Unflushed records move to the young generation instead, because reads find them only in the cache."""
-        young, old, flushed = self.young, self._old, self.flushed_revision
-        evictions = 0
-        while (
-            (count := len(young) + len(old)) > self._cache_records_max
-            or (cached_bytes := self._young_bytes + self._old_bytes) > self._cache_bytes_max
-            or (cached_bytes > EXCESS_BYTES_MAX + count * USUAL_BYTES and evictions < EXCESS_EVICTIONS_MAX)
-        ):
-            evictions += 1
-            if not old:
-                return False
-            key, record = old.popitem()
-            size = len(key) + len(record[PAYLOAD])
-            self._old_bytes -= size
-            if record[MODIFIED] > flushed:
-                young[key] = record
-                self._young_bytes += size
-        return True
 
     def flushed(self, slot: Slot) -> None:
         """Record that the writes of all slots up to ``slot`` are in storage."""
@@ -645,19 +552,9 @@ class Versions:
         writes.append((SWEPT, with_checksum(SWEPT, self._cursor)))
         return writes
 
-    def _uncache(self, key: bytes) -> None:
-        if key in self.young:
-            self._young_bytes -= len(key) + len(self.young.pop(key)[PAYLOAD])
-        elif key in self._old:
-            self._old_bytes -= len(key) + len(self._old.pop(key)[PAYLOAD])
-
     def _sweep_end(self, compacted: int) -> bytes:
         # Stop at the flushed revision, or the cursor would skip history that is not yet in storage.
         return HISTORY + NUMBER.pack(min(compacted, self.flushed_revision) + 1)
-
-    def _peek(self, key: bytes) -> Stored:
-        """Return the current record of ``key`` without changing the cache."""
-        return self.young.get(key) or self._old.get(key) or self._stored(key)
 
 
 def without_history(writes: list[Write], compacted: int) -> tuple[list[Write], int]:

@@ -38,7 +38,7 @@ from journal.space.versions import Versions
 from journal.space.work import run_to_completion
 from journal.types import Revision, Slot
 from tests.journal.node.cluster import running, submit
-from tests.journal.space.test_live import compact, index_all, restart, work_of
+from tests.journal.space.indexed import compact, index_all, restart, work_of
 from tests.journal.space.world import LIMITS, World, batch, entry
 from tests.support.journal.markers import CountingStorage
 

@@ -494,7 +494,7 @@ def take_small_steps(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("journal.space.versions.CACHED_PER_SLOT_MAX", 3)
     patch.setattr("journal.space.recent.LOOKUPS_PER_STEP", 1)
     patch.setattr("journal.space.versions.READ_BYTES_MAX", 100)
-    patch.setattr("journal.space.versions.LARGE_BYTES", 1)
+    patch.setattr("journal.space.cache.LARGE_BYTES", 1)
     for name in ("KEPT_BYTES_MAX", "VALUE_BYTES_MIN", "BATCH_BYTES"):
         patch.setattr(f"journal.space.moves.{name}", 1)
 

@@ -1,25 +1,12 @@
 """The index of live keys: it changes no result, survives interruptions, and lets reads skip deleted keys."""
 
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from itertools import pairwise
-from math import inf
 
-import msgpack
 import pytest
 
-from journal.offers import (
-    Delete,
-    DeleteRange,
-    LeaseGrant,
-    LeaseRevoke,
-    Mutation,
-    Offer,
-    Put,
-    Rejected,
-    prefix_range,
-)
-from journal.repair.scrub import Scrub
+from journal.offers import Delete, DeleteRange, LeaseGrant, LeaseRevoke, Mutation, Offer, Put, Rejected
 from journal.snapshots.records import walk
 from journal.space import Space, copies, dead_ranges, live, spans
 from journal.space.live import LiveKeys
@@ -27,52 +14,28 @@ from journal.space.record import ABSENT, VERSION
 from journal.storage import Write
 from journal.storage.log import trimmed_write
 from journal.storage.memory import MemoryStorage
-from journal.storage.records import CURRENT, SPANS, family_end, with_checksum
+from journal.storage.records import CURRENT, SPANS, family_end
 from tests.harness.sets import long
+from tests.journal.space.indexed import (
+    DEAD,
+    LIVE,
+    RANGE,
+    come_and_go,
+    commit,
+    compact,
+    copy_all,
+    index_all,
+    index_keys,
+    restart,
+    scanned,
+    scanned_backwards,
+    scrubbed,
+    small_spans,  # noqa: F401
+    with_live_keys,
+    work_of,
+)
 from tests.journal.space.world import World, batch, entry, is_of_index, listed_keys
 from tests.support.journal.markers import CountingStorage
-
-
-def index_all(world: World) -> None:
-    """Finish the index's background work, as an idle node does."""
-    while world.space.is_indexing:
-        world.pending.append((world.space.applied, world.space.index_step()))
-    world.flush()
-
-
-def copy_all(world: World, bytes_max: float = inf) -> None:
-    for _ in range(len(world.space.versions.live.copies.waiting)):
-        world.pending.append((world.space.applied, world.space.copy_step(bytes_max)[0]))
-
-
-def scanned(space: Space, start: bytes, end: bytes, at: int | None = None, limit: int = 500) -> list[bytes]:
-    keys: list[bytes] = []
-    position: bytes | None = start
-    while position is not None:
-        page, position = space.page(position, end, at, limit, 1 << 20)
-        keys += [key for key, _record in page]
-    return keys
-
-
-def scanned_backwards(space: Space, start: bytes, end: bytes, at: int, limit: int) -> list[bytes]:
-    keys: list[bytes] = []
-    position: bytes | None = end
-    while position is not None:
-        page, position = space.page(start, position, at, limit, 1 << 20, reverse=True)
-        keys += [key for key, _record in page]
-    return keys
-
-
-def index_keys(storage: MemoryStorage) -> list[bytes]:
-    return [key for key, _raw in storage.iterate(b"", None) if is_of_index(key)]
-
-
-def scrubbed(storage: MemoryStorage) -> list[str]:
-    scrub, errors = Scrub(storage), []
-    while not scrub.passes:
-        errors += map(str, scrub.step(7))
-    return errors
-
 
 # -- against a model ------------------------------------------------------------------------
 
@@ -285,68 +248,6 @@ def test_index_changes_no_read_and_no_verdict_through_crashes_compaction_and_sna
 
 
 # -- the work of a read ---------------------------------------------------------------------
-
-LIVE = [b"p/m%04d" % number for number in range(100)]
-RANGE = prefix_range(b"p/")
-DEAD = {
-    "before": [b"p/a%04d" % number for number in range(2_000)],
-    "after": [b"p/z%04d" % number for number in range(2_000)],
-    "between": [key + b"-%02d" % number for key in LIVE for number in range(20)],
-    "beyond the range": [b"q/%04d" % number for number in range(2_000)],
-}
-
-
-@pytest.fixture
-def small_spans(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(spans, "SPAN_KEYS", 16)
-    monkeypatch.setattr(live, "REINDEX_ROWS_MAX", 64)
-    monkeypatch.setattr(live, "REPLAY_KEYS_MAX", 200)
-
-
-def commit(world: World, mutations: Sequence[Mutation]) -> None:
-    for first in range(0, len(mutations), 100):
-        [verdict] = world.offer(Offer(tuple(mutations[first : first + 100])))
-        assert isinstance(verdict, int), verdict
-        world.flush()
-
-
-def come_and_go(world: World, keys: Sequence[bytes], way: str = "delete") -> None:
-    for first in range(0, len(keys), 20):
-        group, lease = keys[first : first + 20], first + 1 if way == "lease" else 0
-        commit(
-            world, [*([LeaseGrant(lease, 1000)] if lease else []), *(Put(key, b"", lease) for key in group)]
-        )
-        if way == "delete":
-            commit(world, [Delete(key) for key in group])
-        else:
-            commit(world, [LeaseRevoke(lease) if lease else DeleteRange(group[0], group[-1] + b"\0")])
-
-
-def with_live_keys(kind: type[World] = World) -> World:
-    world = kind(storage=CountingStorage())
-    commit(world, [Put(key, b"v") for key in LIVE])
-    return world
-
-
-def restart(world: World) -> None:
-    world.flush()
-    world.space = world._load()
-
-
-def compact(world: World) -> None:
-    world.compact(world.space.revision)
-    world.flush()
-    world.compact_all(10_000)
-
-
-def work_of(world: World, action: Callable[[], object]) -> int:
-    """Return the records and deletion markers that ``action`` passes in storage, with an empty cache."""
-    storage = world.storage
-    assert isinstance(storage, CountingStorage)
-    world.space.versions._empty_cache()
-    before = storage.reads + storage.markers_passed
-    action()
-    return storage.reads + storage.markers_passed - before
 
 
 def scan_work(world: World, at: int | None = None) -> int:
@@ -729,146 +630,6 @@ def test_newly_listed_keys_are_put_in_the_cache() -> None:
     assert isinstance(storage, CountingStorage)
     before = storage.reads
     assert scanned(world.space, *RANGE) == LIVE and storage.reads - before <= 2 * spans.SPAN_KEYS
-
-
-# -- copies ---------------------------------------------------------------------------------
-
-
-FIRST_PIECE = copies.piece_key(LIVE[0])
-
-
-def with_copies(keys: Sequence[bytes] = LIVE, value: bytes = b"v") -> World:
-    """Return a restarted node on which ``keys`` are in one listed span, which is copied."""
-    world = World(storage=CountingStorage())
-    come_and_go(world, [key + b"-" for key in keys])
-    commit(world, [Put(key, value) for key in keys])
-    index_all(world)
-    copy_all(world)
-    restart(world)
-    assert listed_keys(world.space) == keys
-    return world
-
-
-@pytest.mark.parametrize(("limit", "work"), [(20, 8), (500, 2)])
-def test_scan_of_uncached_keys_reads_the_pieces_of_their_copy(limit: int, work: int) -> None:
-    world = with_copies()
-    assert work_of(world, lambda: scanned(world.space, *RANGE, limit=limit)) <= work
-    assert len(world.space.versions.young) <= 1
-
-
-def test_range_delete_finds_uncached_keys_in_the_copy() -> None:
-    world = with_copies()
-    assert work_of(world, lambda: world.space.versions.rows(*RANGE, 500, since=world.space.revision)) <= 2
-
-
-def test_page_reads_only_the_pieces_that_it_needs_and_none_for_cached_keys() -> None:
-    world = with_copies(value=bytes(2_500))
-    assert work_of(world, lambda: world.space.page(LIVE[50], RANGE[1], None, 10, 1 << 20)) == 1
-    assert work_of(world, lambda: world.space.page(*RANGE, None, 500, 30_000)) == 2
-    restart(world)
-    for key in LIVE:
-        world.space.get(key)
-    world.storage.get = None  # type: ignore[method-assign,assignment]
-    assert scanned(world.space, *RANGE) == LIVE
-
-
-@pytest.mark.parametrize("is_restarted", [False, True])
-def test_changed_keys_are_looked_up_until_they_are_so_many_that_the_copy_is_renewed(
-    is_restarted: bool,
-) -> None:
-    world = with_copies()
-    for changed, work in ((LIVE[:3], 2 + 3), (LIVE[3:10], 2), (LIVE, 2)):
-        commit(world, [Put(key, b"new") for key in changed])
-        if is_restarted:
-            restart(world)
-        copy_all(world)
-        world.flush()
-        assert work_of(world, lambda: scanned(world.space, *RANGE)) <= work + 1
-        world.space.versions._empty_cache()
-        records = dict(world.space.scan(*RANGE, None, 500, 1 << 20)[0])
-        assert {records[key].value for key in changed} == {b"new"}
-
-
-def test_start_outdates_the_copy_of_a_key_whose_tombstone_is_compacted() -> None:
-    world = with_copies()
-    commit(world, [Delete(LIVE[0])])
-    compact(world)
-    restart(world)
-    assert [key for _part, records in world.space.versions.copied(LIVE) for key in records] == LIVE[1:]
-
-
-def test_old_condition_sees_what_its_slot_wrote_to_a_copied_key(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 0)
-    world = with_copies()
-    compact(world)
-    conditional = Offer((Put(b"other", b""),), ranges=(RANGE,), at=world.space.revision)
-    commit(world, [Put(b"other", b"")])
-    _accepted, verdict = world.offer(Offer((Put(LIVE[1], b""),)), conditional)
-    assert isinstance(verdict, Rejected) and verdict.key == LIVE[1]
-
-
-def test_large_values_are_copied_again_only_after_more_changes() -> None:
-    world = with_copies(value=bytes(1_000))
-    commit(world, [Put(key, b"") for key in LIVE[:15]])
-    assert not world.space.versions.live.copies.waiting
-
-
-def test_queue_does_not_make_its_span_remember_ever_more_keys() -> None:
-    world = with_copies()
-    come_and_go(world, DEAD["after"][:100])
-    assert not world.space.versions.live.copies.size
-
-
-def test_large_values_are_not_copied_nor_read_again_after_each_change() -> None:
-    world = with_copies(value=bytes(copies.AVERAGE_BYTES_MAX))
-    copy_all(world)
-    commit(world, [Put(b"p/new", b"")])
-    assert not world.space.versions.live.copies.size and not world.space.versions.live.copies.waiting
-
-
-@pytest.mark.parametrize("bytes_max", [inf, 10_000])
-@pytest.mark.parametrize("is_restarted", [False, True])
-def test_compaction_removes_a_deleted_value_from_its_copy(is_restarted: bool, bytes_max: float) -> None:
-    world = with_copies()
-    then, copied = world.space.revision, world.storage.get(FIRST_PIECE)
-    commit(world, [Delete(LIVE[1])])
-    for revision in (then, world.space.revision):
-        world.compact(revision)
-        if is_restarted:
-            restart(world)
-        copy_all(world, bytes_max)
-        world.flush()
-        raw = world.storage.get(FIRST_PIECE) or b""
-        assert (raw == copied) == (LIVE[1] in raw) == (revision == then)
-
-
-def test_copies_give_way_on_a_disk_that_fills_and_come_back() -> None:
-    world = with_copies()
-    world.pending.append((world.space.applied, world.space.drop_copies(100)))
-    copy_all(world, 100)
-    world.flush()
-    assert world.storage.get(FIRST_PIECE) is None and scanned(world.space, *RANGE) == LIVE
-    copy_all(world)
-    world.flush()
-    assert world.storage.get(FIRST_PIECE)
-
-
-@pytest.mark.parametrize(
-    "payload", [None, b"\xc1", b"\x00", [LIVE, [b"short"] * 100], [LIVE, [7] * 100], [LIVE, []]], ids=range(6)
-)
-def test_damaged_copy_is_not_used(payload: bytes | list[object] | None) -> None:
-    world, key = with_copies(), FIRST_PIECE
-    if isinstance(payload, list):
-        payload = msgpack.packb([world.space.revision, *payload])
-    world.storage.write_now(
-        [(key, b"damaged" if payload is None else with_checksum(key, payload))], sync=True
-    )
-    assert scanned(world.space, *RANGE) == LIVE
-    world.space.versions.live.repair(key)
-    assert not world.space.is_indexing
-    copy_all(world)
-    world.flush()
-    assert world.storage.get(key) and not scrubbed(world.storage)
 
 
 # -- the migration, and a wrong index -------------------------------------------------------

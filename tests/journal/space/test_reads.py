@@ -315,7 +315,7 @@ def test_cache_counts_the_keys_that_were_not_found() -> None:
 
 @pytest.mark.parametrize(("value_bytes", "cached"), [(100, 200), (10_000, 3)])
 def test_cache_holds_fewer_bytes_of_large_records_than_of_small_ones(value_bytes, cached, monkeypatch):
-    monkeypatch.setattr("journal.space.versions.EXCESS_BYTES_MAX", 30_000)
+    monkeypatch.setattr("journal.space.cache.EXCESS_BYTES_MAX", 30_000)
     world = World()
     for number in range(200):
         world.offer(put(b"k%03d" % number, bytes(value_bytes)))

@@ -15,7 +15,7 @@ from journal.space.versions import Versions
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import CURRENT
 from tests.harness.sets import long
-from tests.journal.space.test_live import (
+from tests.journal.space.indexed import (
     DEAD,
     LIVE,
     RANGE,
