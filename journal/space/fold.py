@@ -49,7 +49,6 @@ from journal.space.scan import read_page
 from journal.space.sessions import Session, Sessions
 from journal.space.sizes import PrefixSizes
 from journal.space.slots import CHAIN_START, Slots, chain_link, chain_link_in_steps, packed
-from journal.space.spans import LAST_SENTINEL, sentinel
 from journal.space.versions import SlotChanges, Superseded, Versions, public_record
 from journal.space.view import Overlay
 from journal.space.work import OFFER, VALUE_BYTES, Steps, run_to_completion
@@ -309,9 +308,6 @@ class Space:
             del parts
             if len(outcome) > HUGE_OUTCOME_BYTES:
                 self.slots.with_huge_outcomes.append(slot)
-                # This long key ends a block of LevelDB. Otherwise the outcome would share one with the keys,
-                # and each false positive of its filter would verify the checksum of all of it.
-                writes.append(sentinel(LAST_SENTINEL))
             yield len(outcome) // (8 * VALUE_BYTES)
         self.slots.folded(revision, len(entry))
         changed, moves = view.changed.records, view.changed.moves

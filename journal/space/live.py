@@ -86,6 +86,7 @@ class LiveKeys:
         self._starts: list[bytes] = []
         self._listed_spans = self._listed_bytes = 0
         self._to_reindex: OrderedDict[Span, None] = OrderedDict()
+        self._rows_ahead = 0  # see ``_keep_up``
         self._folding: list[bytes] = []
         """The keys that a half-folded slot creates or deletes, sorted. Reads must still see the latter."""
         self._weights: dict[bytes, int] = {}
@@ -229,16 +230,23 @@ class LiveKeys:
             if index:
                 yield ROWS_TOGETHER
             self._outdate(list(islice(all_keys, ROWS_TOGETHER)), changed, before)
-        rows_left = REINDEX_ROWS_PER_DELETION * len(deleted)
-        while rows_left > 0 and self._to_reindex:
-            rows = self.reindex(max(rows_left, 2 * spans.SPAN_KEYS))
-            rows_left -= rows
-            yield rows
+        if deleted:
+            yield from self._keep_up(len(deleted))
         self._folding = keys = sorted(keys if self._listed_spans else deleted)
         for index in range(0, len(keys), ROWS_TOGETHER):
             if index:
                 yield ROWS_TOGETHER
             self._update(keys[index : index + ROWS_TOGETHER], changed, weights, before)
+
+    def _keep_up(self, deletions: int) -> Steps[None]:
+        """Reindex the share of ``deletions``. What a step does beyond that counts for later slots: small ones
+        are folded by the hundred in one turn, and each would otherwise read a whole span."""
+        rows_left = REINDEX_ROWS_PER_DELETION * deletions - self._rows_ahead
+        while rows_left > 0 and self._to_reindex:
+            rows = self.reindex(max(rows_left, 2 * spans.SPAN_KEYS))
+            rows_left -= rows
+            yield rows
+        self._rows_ahead = max(0, -rows_left) if self._to_reindex else 0
 
     def folded(self, revision: int, keys: int, entry_bytes: int) -> list[Write]:
         """Return the writes to store with the slot that was just folded, and that changed ``keys`` keys."""

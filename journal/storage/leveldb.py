@@ -40,12 +40,13 @@ import plyvel
 import trio
 
 from journal.errors import DataFolderError, DataLost, DiskFull, FolderDamaged, StorageFailed
-from journal.storage import Write, sizing
+from journal.storage import Write, pieces, sizing
 from journal.storage.ballast import NAME as BALLAST
 from journal.storage.ballast import Ballast
 from journal.storage.folder_size import TABLE_SUFFIX, FolderSize
 from journal.storage.holes import refuse_holes
 from journal.storage.mark import NAME, SyncMark
+from journal.storage.pieces import PIECE_BYTES
 from journal.storage.usage import split
 from journal.util.files import exists
 
@@ -76,7 +77,7 @@ BEHIND_TABLES = 7
 TOP_FREE_DIVISOR = 8
 """During a manual compaction, levels 0 and 1 may take 1/N of the free space before writes wait for it."""
 _SYNCED = b"\xff\xffsynced"
-"""The key of the synced batch count. It sorts after all other keys and is hidden from iteration."""
+"""The key of the synced batch count. It and the keys after it are hidden from iteration."""
 
 
 class _Reads:
@@ -88,16 +89,25 @@ class _Reads:
             value: bytes | None = self._db.get(key, verify_checksums=True)
         except (plyvel.Error, RuntimeError) as error:
             raise _failed(self._path, error) from error
+        if value and len(value) == PIECE_BYTES and pieces.may_be_cut(key):
+            return dict(self.iterate(key, key + b"\0")).get(
+                key
+            )  # one iterator, so that no write comes between
         return value
 
     def iterate(
         self, start: bytes, stop: bytes | None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
+        stop = stop or _SYNCED
+        if not pieces.may_be_in(start, stop):
+            return self._stored(start, stop, reverse)
+        stored = self._stored(start, pieces.widened(stop), reverse)
+        return pieces.joined_backwards(stored) if reverse else pieces.joined(stored)
+
+    def _stored(self, start: bytes, stop: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         # Create the iterator now, not on the first next(), so that it sees the data as of this call.
         try:
-            iterator = self._db.iterator(
-                start=start, stop=stop or _SYNCED, reverse=reverse, verify_checksums=True
-            )
+            iterator = self._db.iterator(start=start, stop=stop, reverse=reverse, verify_checksums=True)
         except (plyvel.Error, RuntimeError) as error:
             raise _failed(self._path, error) from error
         return _iterated(self._path, iterator, reverse)
@@ -139,7 +149,8 @@ class LevelDBStorage(_Reads):
                 (self._path / NAME).unlink(missing_ok=True)
             self._mark = SyncMark(self._path)
             self._mark.check(self.synced)
-        except FolderDamaged:
+            self._cutter = pieces.Cutter(self._stored(pieces.COUNTS, _AFTER_ALL_KEYS))
+        except FolderDamaged, StorageFailed:
             self.close()
             raise
         except (plyvel.Error, RuntimeError, OSError) as error:
@@ -189,7 +200,7 @@ class LevelDBStorage(_Reads):
                 self._ballast.grow()
             batch = self._db.write_batch(sync=sync)
             put, delete = batch.put, batch.delete
-            for key, value in writes:
+            for key, value in self._cutter.cut(list(writes)):
                 if value is None:
                     delete(key)
                 else:

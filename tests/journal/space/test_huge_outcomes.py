@@ -1,31 +1,30 @@
-"""A huge outcome is computed in bounded memory, and stored where no lookup of a key has to read it."""
+"""A huge outcome is computed in bounded memory, and stored so that no read of a key has to pass all of it."""
 
 import tracemalloc
 from contextlib import closing
 
 import msgpack
+import plyvel
 
 from journal.offers import Adjust, Offer, Put, SetAdd
 from journal.space import MISSING, Space, attempt
 from journal.space.work import run_to_completion
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.records import CURRENT, OUTCOME
 from journal.types import Slot
 from tests.journal.space.world import batch, entry
 
 
-def test_huge_outcome_shares_no_block_of_leveldb_with_the_keys(tmp_path):
-    with closing(LevelDBStorage(tmp_path / "before")) as before:
-        space = Space(before)
-        space.fold(Slot(1), entry(batch(Offer((Put(b"map", msgpack.packb({"rest": bytes(500_000)})),)))))
-        adjusts = entry(batch(Offer((Adjust(b"map", {"n": 1}),) * 6)))
-        folded = run_to_completion(space.fold_in_steps(Slot(2), adjusts))
+def test_huge_results_of_a_slot_make_no_huge_block_of_leveldb(tmp_path):
+    """A lookup or an iterator that only comes near a block verifies the checksum of all of it."""
+    space, keys = Space(MISSING), [b"%04d" % number + bytes(1_000) for number in range(1_000)]
+    space.fold(Slot(1), entry(batch(Offer((Put(b"map", msgpack.packb({"rest": bytes(200_000)})),)))))
+    mutations = (Adjust(b"map", {"n": 1}),) * 15, tuple(Put(key, b"") for key in keys)
+    folded = run_to_completion(space.fold_in_steps(Slot(2), entry(batch(*map(Offer, mutations)))))
     assert list(space.slots.with_huge_outcomes) == [2]
-    with closing(LevelDBStorage(tmp_path / "table")) as storage:
-        # A node defers the writes of the large value itself.
-        storage.write_now([write for write in folded.writes if not write[0].endswith(b"map")], sync=True)
-    with closing(LevelDBStorage(tmp_path / "table")) as storage:  # which turns the log into a table
-        assert 0 < storage.bytes_in(CURRENT, OUTCOME) < 100_000
+    with closing(LevelDBStorage(tmp_path)) as storage:
+        storage.write_now(folded.writes, sync=True)
+    with plyvel.DB(str(tmp_path)) as stored:
+        assert max(len(value) for _key, value in stored) == 256 * 1024
 
 
 def test_offer_keeps_few_values_decoded_and_has_the_same_outcome(monkeypatch):

@@ -693,6 +693,13 @@ def test_scrub_finds_a_span_that_would_hide_a_key(fault: str) -> None:
     assert errors and all(fault in error for error in errors)
 
 
+def test_small_slots_reindex_only_the_share_of_their_deletions() -> None:
+    world, keys = World(storage=CountingStorage()), [b"k%05d" % number for number in range(10_000)]
+    commit(world, [Put(key, b"") for key in keys])
+    work = work_of(world, lambda: [commit(world, [Delete(key)]) for key in keys[-300:]])
+    assert 300 * live.REINDEX_ROWS_PER_DELETION <= work < 300 * 10
+
+
 def test_step_of_reindexing_passes_few_large_deleted_values(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "REINDEX_BYTES_MAX", 100_000)
     world, keys = World(), [b"k%03d" % number for number in range(100)]
