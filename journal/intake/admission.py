@@ -63,7 +63,7 @@ from journal.offers import (
     pack_raw_offers,
 )
 from journal.space import Folded, Space
-from journal.space.work import OFFER, UNKNOWN, Steps, work_of
+from journal.space.work import OFFER, PAUSE_AFTER_S, UNKNOWN, advance, work_of
 from journal.status import CONFLICTS_KEPT, Conflict
 from journal.types import Revision, Slot
 
@@ -104,9 +104,13 @@ _NO_WINNER_REASONS = frozenset((Reason.COMPACTED, Reason.FUTURE))
 class Admission:
     """The leader's unanswered offers, bounded by ``offers_inflight_max`` and ``inflight_bytes_max``."""
 
-    def __init__(self, space: Space, limits: Limits, label_of: Callable[[Revision], str]) -> None:
-        """``label_of`` returns the label of the offer that created a revision, to name it in conflicts."""
+    def __init__(
+        self, space: Space, limits: Limits, label_of: Callable[[Revision], str], now: Callable[[], float]
+    ) -> None:
+        """``label_of`` returns the label of the offer that created a revision, to name it in conflicts.
+        ``now`` only ends work that takes longer than its estimate."""
         self._space = space
+        self._now = now
         self._label_of = label_of
         self._limits = limits
         self._queue = WorkQueue[Part](limits.entry_work_max)
@@ -114,7 +118,7 @@ class Admission:
         self._inflight: dict[Slot, Proposal] = {}
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[Part]] = {}
-        self._aside = SetAside[Part](space)
+        self._aside = SetAside[Part](space, now)
         self._proposed_work = 0  # since the last step of a long check
         self._checked_for: Submission | None = None  # its other offers may share the last long check
         self._estimator = Estimator(space)
@@ -235,8 +239,8 @@ class Admission:
         proposal = Proposal(b"", [])
         offers = size = work = seen = replaced_bytes = 0
         replaced_max = limits.entry_work_max * BYTES_PER_WORK
-        queue = self._queue
-        while queue.count and seen < limits.entry_work_max:
+        queue, pause_at = self._queue, self._now() + PAUSE_AFTER_S
+        while queue.count and seen < limits.entry_work_max and (not seen or self._now() < pause_at):
             part = queue.first()
             if self._pace is not None and self._pace.must_wait(part.submission.party):
                 queue.rest()
@@ -346,7 +350,7 @@ class Admission:
                 self._aside.add(part.submission.party, part.submission.sender, offer, unmeasured)
                 return None
             part.rewriting = space.revision, rewritten(offer, is_unchanged, space, self._limits)
-        return _within(part.rewriting[1], work_max)
+        return advance(part.rewriting[1], work_max, self._now)
 
     # -- long checks ------------------------------------------------------------
 
@@ -452,7 +456,7 @@ class Admission:
         submission, work_max = part.submission, limits.entry_work_max
         indexes = range(len(submission.raw.offers)) if part.indexes is None else part.indexes
         pending, own, ahead = partial(self._pending, proposal), Growth(), Ahead(entries, self._space)
-        work = taken = 0
+        work, taken, pause_at = 0, 0, self._now() + PAUSE_AFTER_S
         for index in indexes:
             offer = submission.raw.offers[index]
             is_resumed = part.measuring is not None
@@ -464,7 +468,7 @@ class Admission:
                     ahead.own.add(offer)
             # A retry of an offer that is already decided. Measuring it again would block the queue.
             is_decided = self._space.seen(submission.raw.client, offer[SEQUENCE]) is not None
-            footprint = Footprint() if is_decided else _within(steps, work_max - work)
+            footprint = Footprint() if is_decided else advance(steps, work_max - work, self._now)
             if footprint is None:
                 if taken:
                     break
@@ -488,7 +492,7 @@ class Admission:
                 part.footprint_bytes += footprint.bytes
             part.needs_rewrite = footprint.needs_rewrite
             work, taken = work + cost, taken + 1
-            if work >= work_max:
+            if work >= work_max or self._now() >= pause_at:
                 break
         if taken < len(indexes):
             self._queue.insert([Part(submission, indexes[taken:], part.work, waited=part.waited)])
@@ -613,7 +617,7 @@ class Admission:
         for _offer, parts in self._aside.clients.values():
             self._count_again(parts)
             waiting += parts
-        self._aside, self._checked_for = SetAside(self._space), None
+        self._aside, self._checked_for = SetAside(self._space, self._now), None
         for part in [*waiting, *(part for parts in self._parked.values() for part in parts)]:
             submission = part.submission
             untouched = submission.missing == len(submission.verdicts)
@@ -683,18 +687,6 @@ class Admission:
             self.revoking[lease] -= 1
             if not self.revoking[lease]:
                 del self.revoking[lease]
-
-
-def _within[T](steps: Steps[T], work_max: int) -> T | None:
-    """Advance ``steps`` for up to ``work_max`` of work. Return their result, or None if unfinished."""
-    work = 0
-    try:
-        while work <= work_max:
-            work += next(steps)
-    except StopIteration as finished:
-        result: T = finished.value
-        return result
-    return None
 
 
 def _conflicting_slot(offer: Any, writers: dict[bytes, Slot]) -> Slot | None:

@@ -8,7 +8,7 @@ A checked offer returns to the *back* of the queue, so that many of them cannot 
 stays set aside until it is that offer's turn, because the client's later offers may be ahead of it.
 """
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 
 from journal.intake.parties import Party
 from journal.intake.rewrites import RangeCheck
@@ -21,8 +21,8 @@ from journal.space import Space
 class SetAside[T]:
     """For each client that is set aside, the part of a batch whose offer is checked, and the later parts."""
 
-    def __init__(self, space: Space) -> None:
-        self._space = space
+    def __init__(self, space: Space, now: Callable[[], float]) -> None:
+        self._space, self._now = space, now
         self.clients: dict[Hashable, tuple[RawOffer, list[T]]] = {}
         self._unchecked = WorkQueue[Hashable](1)
         self.check: RangeCheck | None = None
@@ -50,7 +50,7 @@ class SetAside[T]:
         offer, parts = self.clients[self._unchecked.first()]
         if self.check is None or not self.check.answers(offer):
             self.check = RangeCheck(offer, self._space)
-        self.check.advance(work_max)
+        self.check.advance(work_max, self._now)
         if self.check.result is not None:
             self._unchecked.pop(1)
             self.checked = parts[0]
@@ -61,7 +61,7 @@ class SetAside[T]:
         check = self.check
         if check is None or not check.answers(offer):
             check = RangeCheck(offer, self._space)
-            check.advance(work_max)
+            check.advance(work_max, self._now)
             if check.result is None and not self.clients:
                 self.check = check  # the offer is set aside next, and its check goes on from here
         return check.result

@@ -65,8 +65,8 @@ BYTES_PER_WORK: Final = 2_048
 """Computing or overwriting this many bytes costs one unit of CPU work, so 8 MiB fill a log entry."""
 RECORD_BYTES: Final = 128
 """Bytes charged per record in a range delete, on top of its size: an empty record costs memory too."""
-ROWS_TOGETHER: Final = 32
-"""Records read at once when measuring a range delete. Few, because each may hold a megabyte."""
+ROWS_TOGETHER: Final = 128
+"""Records that the leader reads at once. Each read may begin by passing a few megabytes in LevelDB."""
 SHORT_KEY_BYTES: Final = 256
 """A key of this length can be bound despite ``leased_key_bytes_max``, so nobody can lock agents out."""
 

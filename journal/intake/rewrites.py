@@ -20,7 +20,7 @@ The log then lacks the client's offer. A last condition that always holds, the *
 which a retry is recognized (``node.requests.duplicates``).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from hashlib import sha256
 from math import ceil
@@ -48,7 +48,7 @@ from journal.space.attempt import Attempt
 from journal.space.range_set import RangeSet, between
 from journal.space.record import MODIFIED, PAYLOAD, VERSION
 from journal.space.spans import Row
-from journal.space.work import Steps
+from journal.space.work import Steps, advance
 
 TOMBSTONES_MIN: Final = 64
 """An offer is rewritten if the fold would visit this many tombstones for it."""
@@ -144,14 +144,11 @@ class RangeCheck:
             return False
         return bool(offer[AT] >= self._at if self.result is True else offer[AT] == self._at)
 
-    def advance(self, work_max: int) -> None:
+    def advance(self, work_max: int, now: Callable[[], float]) -> None:
         """Do about ``work_max`` of the remaining work. No slot may be partly folded."""
-        work = 0
-        try:
-            while self.result is None and work <= work_max:
-                work += next(self._steps)
-        except StopIteration as finished:
-            self.result = finished.value or False  # None: an earlier step met a damaged record
+        if self.result is None:
+            self.result = False  # if a step meets a damaged record
+            self.result = advance(self._steps, work_max, now)
 
     def folded(self, folded: Folded) -> None:
         """Check the keys of the slot that was just folded. The index of recent keys would not do: a busy

@@ -33,6 +33,7 @@ from journal.paxos.effects import NO_EFFECTS, Effects, SendEntries
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Envelope, Learned, Message, Reached, Trimmed
 from journal.ports import Transport
+from journal.space.work import PAUSE_AFTER_S
 from journal.status import LinkStatus
 from journal.types import NodeId, Revision, Slot
 
@@ -396,7 +397,9 @@ class NodeLoop:
         while self._admission.waiting and core.can_propose and not self._is_write_queue_full:
             if self._folding.is_mid_slot:
                 return  # the pre-proposal conflict check would read a partly folded key space
-            if work >= self.config.limits.turn_work_max:
+            if work and (
+                work >= self.config.limits.turn_work_max or self._clock.now() >= now + PAUSE_AFTER_S
+            ):
                 self.wake()
                 return
             if (wait_s := self._wait_s(now)) > 0:

@@ -118,7 +118,7 @@ def build(
     writes = Writer(env, driver, node, space.applied)
     writes.log_writes.extend(start.repair_writes)
     tails = TailHub(space, log, limits)
-    admission = Admission(space, limits, tails.label_of)
+    admission = Admission(space, limits, tails.label_of, env.clock.now)
     commands = CommandQueue()
     folding = Folding(env, space, checked, writes, tails, admission, commands)
     care = DiskRepair(

@@ -5,7 +5,7 @@ client requests, and large work is split into steps using these estimates. The u
 put (``plain``): 1.5 us to validate, 5 to 10 us to fold. The figures were measured and may be approximate.
 """
 
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final
 
 from journal.offer_parts import ADJUST_DELTAS, EXPECT, KIND, MUTATIONS, RANGES, READS, SET_MEMBERS
@@ -29,6 +29,10 @@ VALUE_BYTES: Final = 256
 ROWS_TOGETHER: Final = 512
 """Keys that one step of a fold reads or changes."""
 
+PAUSE_AFTER_S: Final = 0.04
+"""Incremental work pauses after this long, whatever its estimate. A read may cost a hundred times the usual:
+on a cold disk, or where LevelDB passes large values that are deleted, or only near."""
+
 STATE_DEPENDENT: Final = frozenset((DELETE_RANGE, LEASE_REVOKE, ADJUST, SET_ADD, SET_REMOVE))
 """Mutations whose cost depends on the stored keys and values, not only on the offer."""
 
@@ -46,6 +50,18 @@ def work_of(offer: Sequence[Any]) -> int:
             if kind in (SET_ADD, SET_REMOVE, ADJUST):
                 work += len(mutation[ADJUST_DELTAS if kind == ADJUST else SET_MEMBERS]) - 1
     return unknown + work
+
+
+def advance[T](steps: Steps[T], work_max: int, now: Callable[[], float]) -> T | None:
+    """Run ``steps`` for about ``work_max``, or ``PAUSE_AFTER_S``. Return their result, if they end."""
+    work, pause_at = 0, now() + PAUSE_AFTER_S
+    try:
+        while (work := work + next(steps)) <= work_max and now() < pause_at:
+            pass
+    except StopIteration as finished:
+        result: T = finished.value
+        return result
+    return None
 
 
 def run_to_completion[T](steps: Steps[T]) -> T:

@@ -11,11 +11,14 @@ from typing import Any
 
 import trio
 
+import journal.intake.admission
 import journal.intake.disk_pace
 import journal.intake.rewrites
 import journal.node.disk.maintenance
+import journal.node.fold.folding
 import journal.node.fold.summarizer
 import journal.node.fold.tails
+import journal.node.loop
 import journal.space.copies
 import journal.space.dead_ranges
 import journal.space.leases
@@ -25,6 +28,7 @@ import journal.space.recent
 import journal.space.sessions
 import journal.space.spans
 import journal.space.versions
+import journal.space.work
 from journal.client import ClientConfig, Journal, OfferRejected, OfferUnknown, connect
 from journal.connection import LOCAL
 from journal.errors import JournalError, RecordDamaged, SpaceFull, StorageError
@@ -147,6 +151,9 @@ def _format(options: Options) -> Iterator[None]:
             (journal.node.disk.maintenance, "SUMMARY_STEPS_PER_TURN", (100, 1)[options.seed // 6 % 2]),
             (journal.node.fold.tails, "NEAR_BYTES_MAX", -1),
         ]
+    if options.seed % 13 == 11:  # as if every read were slow: no time passes within a simulated turn
+        pausing = journal.space.work, journal.intake.admission, journal.node.fold.folding, journal.node.loop
+        constants += [(module, "PAUSE_AFTER_S", 0.0) for module in pausing]
     constants += small_limits(options)
     was = [(module, name, getattr(module, name)) for module, name, _value in constants]
     try:

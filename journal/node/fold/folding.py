@@ -7,6 +7,7 @@ loop iterations. Meanwhile clients see the previous slot's state, and the node k
 
 from collections import deque
 from collections.abc import Sequence
+from math import inf
 from typing import Final
 
 from journal.entries import KIND_COMPACTION, KIND_OFFERS, UNREADABLE, kind_of, unpack_offers
@@ -22,7 +23,7 @@ from journal.offer_parts import KIND, LEASE_ID, MUTATIONS, OFFERS
 from journal.offers import LEASE_REVOKE
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
-from journal.space.work import OPERATION, Steps
+from journal.space.work import OPERATION, PAUSE_AFTER_S, Steps
 from journal.types import Slot
 
 WAKEUPS_PER_OFFER: Final = 8
@@ -124,10 +125,11 @@ class Folding:
         self._backlog.stored(slot)
 
     def fold(self, now: float) -> int:
-        """Fold up to ``work_max`` of queued entries; return the offer count. Raises ``EntryUnreadable``."""
+        """Fold queued entries for one turn; return the offer count. Raises ``EntryUnreadable``."""
         offers = work = 0
         counters, clock = self._counters, self._clock
-        while self._waiting and work < self.work_max:
+        pause_at, ended = clock.now() + PAUSE_AFTER_S, -inf
+        while self._waiting and work < self.work_max and ended < pause_at:
             if self._writer.space_writes and self.waits_for_disk:
                 break
             entry = self._waiting[0]
@@ -146,6 +148,8 @@ class Folding:
                     try:
                         while work < self.work_max // STEPS_DIVISOR:
                             work += next(self._steps)
+                            if clock.now() >= pause_at:
+                                break
                         self._spent_s += clock.now() - started
                         return offers
                     except StopIteration as finished:

@@ -49,7 +49,7 @@ class Leader:
     def __init__(self, limits=SMALL):
         self.limits = limits
         self.space = Space(MISSING)
-        self.admission = Admission(self.space, limits, lambda _revision: "")
+        self.admission = Admission(self.space, limits, lambda _revision: "", lambda: 0.0)
         self.in_flight = []
         self.outcomes = []
         self.older = []

@@ -72,7 +72,7 @@ class Leader:
     def __init__(self, limits: Limits = LIMITS, world: World | None = None) -> None:
         self.world = world or World()
         self.space = self.world.space
-        self.admission = Admission(self.space, limits, lambda _revision: "")
+        self.admission = Admission(self.space, limits, lambda _revision: "", lambda: 0.0)
         self.in_flight: list[bytes] = []
         self.commits: list[Any] = []
 

@@ -103,7 +103,7 @@ def test_many_waiting_reads_or_failed_offers_are_answered_a_bounded_number_at_a_
     assert reads.waiting == 0 and not reads.ready
 
     answers.clear()
-    admission = Admission(Space(MemoryStorage()), SMALL, lambda _revision: "")
+    admission = Admission(Space(MemoryStorage()), SMALL, lambda _revision: "", lambda: 0.0)
     for number in range(12):
         batch = pack_batch(b"", 0, 0, [pack_offer(number, put("a"))])
         admission.submit(unpack_batch(batch, SMALL), answers.append)
@@ -120,7 +120,7 @@ def test_leader_answers_a_bounded_number_of_duplicate_offers_at_a_time() -> None
     space = Space(MemoryStorage())
     offers = [pack_offer(number, put("a")) for number in range(1, 61)]
     space.fold(Slot(1), pack_offers(0, [pack_batch(b"c", 0, 0, offers)]))
-    admission, answers = Admission(space, SMALL, lambda _revision: ""), list[object]()
+    admission, answers = Admission(space, SMALL, lambda _revision: "", lambda: 0.0), list[object]()
     for _ in range(6):
         admission.submit(unpack_batch(pack_batch(b"c", 0, 0, offers), SMALL), answers.append)
     assert admission.next_entry(0) is None and admission.waiting
