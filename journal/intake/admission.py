@@ -239,8 +239,8 @@ class Admission:
         proposal = Proposal(b"", [])
         offers = size = work = seen = replaced_bytes = 0
         replaced_max = limits.entry_work_max * BYTES_PER_WORK
-        queue, pause_at = self._queue, self._now() + PAUSE_AFTER_S
-        while queue.count and seen < limits.entry_work_max and (not seen or self._now() < pause_at):
+        queue, pause_at, is_late = self._queue, self._now() + PAUSE_AFTER_S, False
+        while queue.count and seen < limits.entry_work_max and not is_late:
             part = queue.first()
             if self._pace is not None and self._pace.must_wait(part.submission.party):
                 queue.rest()
@@ -281,6 +281,8 @@ class Admission:
                 load = max(load, load_max)
             # An offer that may need an empty pipeline costs the others a whole pipeline's work.
             charge = load_max if is_deferred or part.needs_rewrite else load
+            if is_late := self._now() >= pause_at:  # its reads have used up the turn, whatever the estimate
+                charge = max(charge, limits.entry_work_max)
             queue.pop(charge + len(raw.data) * count // len(raw.offers) // SENT_BYTES_PER_WORK)
             seen += part.work
             if part.indexes is None:

@@ -57,7 +57,9 @@ REINDEX_BYTES_MAX: Final = 4 * 1024 * 1024
 """The records (``REINDEX_ROWS_MAX``), and their bytes, that one step of reindexing reads. The bytes include
 the deleted values that its iterator passes."""
 REINDEX_ROWS_PER_DELETION: Final = 4
-"""A slot reindexes this many records for each key that it deletes, to keep up with any load."""
+"""A slot reindexes this many records for each key that it deletes, to keep up with a full pipeline."""
+REINDEX_SLOT_ROWS_MAX: Final = 16_384
+"""The most that one slot reindexes, since all later writes wait for it. The background does the rest."""
 WEIGHTS_BYTES_MAX: Final = 8 * 1024 * 1024
 """The memory for the keys of large deleted values, which are remembered until their spans are reindexed."""
 WEIGHTS_PER_RECORD: Final = 8
@@ -231,17 +233,19 @@ class LiveKeys:
                 yield ROWS_TOGETHER
             self._outdate(list(islice(all_keys, ROWS_TOGETHER)), changed, before)
         if deleted:
-            yield from self._keep_up(len(deleted))
+            yield from self._keep_up(len(deleted), sum(weights.values()))
         self._folding = keys = sorted(keys if self._listed_spans else deleted)
         for index in range(0, len(keys), ROWS_TOGETHER):
             if index:
                 yield ROWS_TOGETHER
             self._update(keys[index : index + ROWS_TOGETHER], changed, weights, before)
 
-    def _keep_up(self, deletions: int) -> Steps[None]:
+    def _keep_up(self, deletions: int, weight: int) -> Steps[None]:
         """Reindex the share of ``deletions``. What a step does beyond that counts for later slots: small ones
-        are folded by the hundred in one turn, and each would otherwise read a whole span."""
-        rows_left = REINDEX_ROWS_PER_DELETION * deletions - self._rows_ahead
+        are folded by the hundred in one turn, and each would otherwise read a whole span. Large deleted
+        values (``weight``) use that up, as they do a step."""
+        rows_left = min(REINDEX_ROWS_PER_DELETION * deletions, REINDEX_SLOT_ROWS_MAX)
+        rows_left -= max(0, self._rows_ahead - weight // WEIGHTS_PER_RECORD)
         while rows_left > 0 and self._to_reindex:
             rows = self.reindex(max(rows_left, 2 * spans.SPAN_KEYS))
             rows_left -= rows

@@ -29,9 +29,9 @@ from journal.types import NodeId
 from journal.util.files import exists, sync_path
 from journal.util.lazy import dataclass
 
-FORMAT = 3
-"""The data directory's format version. A directory with an unknown format is left untouched. Formats 1 and 2
-have the same layout, but releases before 1.1.0 open them, and would misread what a node may store now."""
+FORMAT = 4
+"""The data directory's format version. A directory with an unknown format is left untouched. Earlier formats
+need no migration, but earlier releases open them, and would misread what a node may store now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +156,7 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
     try:
         fields: dict[str, Any] = msgpack.unpackb(verify_checksum(IDENTITY, raw))
         version = fields["format"]
-        if version not in (1, 2, FORMAT):
+        if version not in (1, 2, 3, FORMAT):
             raise DataFolderError(f"{name} has format {version}; this version reads up to {FORMAT}")
         first = fields.get("first")
         return Identity(

@@ -1,5 +1,7 @@
 """Where reads cost far more than estimated, a node's turns stay short, and it keeps its lead."""
 
+from functools import partial
+
 import pytest
 import trio
 
@@ -38,11 +40,8 @@ class Disk(MemoryStorage):
         return super().iterate(start, stop, reverse=reverse)
 
 
-@pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
-@pytest.mark.parametrize(("read_s", "calls"), CALLS.values(), ids=CALLS)
-async def test_turn_ends_soon_after_slow_reads(
-    autojump_clock, nursery, monkeypatch, read_s, calls, is_leader
-):
+@pytest.fixture
+async def cluster(autojump_clock, nursery, monkeypatch):
     monkeypatch.setattr("journal.space.live.REINDEX_ROWS_PER_DELETION", 0)
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 10_000)
     cluster = Cluster(nursery, 3, Limits())
@@ -54,6 +53,13 @@ async def test_turn_ends_soon_after_slow_reads(
     for number in range(4):
         await submit(leader, Offer((Put(b"%d" % number * 4_000, b""),)))
     await trio.sleep(2)
+    return cluster
+
+
+@pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
+@pytest.mark.parametrize(("read_s", "calls"), CALLS.values(), ids=CALLS)
+async def test_turn_ends_soon_after_slow_reads(autojump_clock, cluster, read_s, calls, is_leader):
+    leader = await cluster.leader()
     slow = next(node for node in cluster.nodes.values() if (node is leader) == is_leader)
     turns_s, verdicts, ballot, turn = [], [], leader.parts.core.ballot, slow.parts.driver._turn
 
@@ -82,3 +88,13 @@ async def test_turn_ends_soon_after_slow_reads(
     phases = 4 if is_leader else 1  # the fold, and the leader's two entries and its long check
     assert max(turns_s) <= phases * (PAUSE_AFTER_S + read_s)
     assert max(turns_s) > read_s / 2 or not is_leader
+
+
+async def test_client_whose_reads_are_slow_pays_for_them(autojump_clock, cluster):
+    leader = await cluster.leader()
+    cluster.storages[leader.config.node].pass_time = lambda: autojump_clock.jump(0.015)
+    cluster.nursery.start_soon(partial(submit, leader, *SMALL_DELETES, client=b"greedy"))
+    await trio.sleep(0.01)
+    before = leader.space.revision
+    [revision] = await submit(leader, Offer((Put(b"small", b""),)), client=b"modest")
+    assert revision - before < len(SMALL_DELETES) / 3

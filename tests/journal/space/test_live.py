@@ -700,6 +700,24 @@ def test_small_slots_reindex_only_the_share_of_their_deletions() -> None:
     assert 300 * live.REINDEX_ROWS_PER_DELETION <= work < 300 * 10
 
 
+def test_large_slot_leaves_most_reindexing_to_the_background(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "REINDEX_SLOT_ROWS_MAX", 500)
+    world, keys = World(storage=CountingStorage()), [b"k%05d" % number for number in range(10_000)]
+    commit(world, [*(Put(key, b"") for key in keys), Delete(keys[0])])
+    assert work_of(world, lambda: commit(world, [DeleteRange(keys[-1_000], b"l")])) < 3_000
+
+
+def test_slots_that_delete_large_values_keep_up_with_reindexing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "REINDEX_BYTES_MAX", 400_000)
+    world, keys = World(), [b"k%03d" % number for number in range(100)]
+    for key in keys:
+        commit(world, [Put(key, bytes(100_000))])
+    commit(world, [Delete(key) for key in keys[:50]])
+    for key in keys[50:]:
+        commit(world, [Delete(key)])
+    assert world.space.versions.live.span_of(keys[45]).keys is not None
+
+
 def test_step_of_reindexing_passes_few_large_deleted_values(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "REINDEX_BYTES_MAX", 100_000)
     world, keys = World(), [b"k%03d" % number for number in range(100)]

@@ -131,8 +131,8 @@ async def test_data_directory_records_that_its_node_joined_a_running_cluster() -
     assert identity is not None and identity.joined and identity.first == FIRST
 
 
-@pytest.mark.parametrize("stored", [{"format": 1}, {"format": 2, "mark": "m"}, {"format": 3}])
-async def test_directory_of_every_format_opens_whole_and_has_format_3_afterwards(
+@pytest.mark.parametrize("stored", [{"format": 1}, {"format": 2, "mark": "m"}, {"format": 3}, {"format": 4}])
+async def test_directory_of_every_format_opens_whole_and_has_format_4_afterwards(
     stored: dict[str, object],
 ) -> None:
     storage = MemoryStorage()
@@ -141,7 +141,7 @@ async def test_directory_of_every_format_opens_whole_and_has_format_3_afterwards
     await claim(storage, "memory", cluster="c", node=ONE, create=False)
     raw = storage.get(IDENTITY)
     assert raw is not None
-    assert msgpack.unpackb(verify_checksum(IDENTITY, raw)) == fields | stored | {"format": 3}
+    assert msgpack.unpackb(verify_checksum(IDENTITY, raw)) == fields | stored | {"format": 4}
 
 
 async def test_directory_of_an_older_release_gets_an_incarnation_id_and_initial_membership_once() -> None:
