@@ -108,7 +108,7 @@ class Admission:
         self, space: Space, limits: Limits, label_of: Callable[[Revision], str], now: Callable[[], float]
     ) -> None:
         """``label_of`` returns the label of the offer that created a revision, to name it in conflicts.
-        ``now`` only ends work that takes longer than its estimate."""
+        ``now`` serves to end, and to charge for, work that takes longer than its estimate."""
         self._space = space
         self._now = now
         self._label_of = label_of

@@ -90,9 +90,8 @@ class _Reads:
         except (plyvel.Error, RuntimeError) as error:
             raise _failed(self._path, error) from error
         if value and len(value) == PIECE_BYTES and pieces.may_be_cut(key):
-            return dict(self.iterate(key, key + b"\0")).get(
-                key
-            )  # one iterator, so that no write comes between
+            # One iterator reads all pieces, so that no write comes between.
+            return dict(self.iterate(key, key + b"\0")).get(key)
         return value
 
     def iterate(
@@ -150,7 +149,7 @@ class LevelDBStorage(_Reads):
             self._mark = SyncMark(self._path)
             self._mark.check(self.synced)
             self._cutter = pieces.Cutter(self._stored(pieces.COUNTS, _AFTER_ALL_KEYS))
-        except FolderDamaged, StorageFailed:
+        except StorageFailed:
             self.close()
             raise
         except (plyvel.Error, RuntimeError, OSError) as error:
